@@ -37,7 +37,7 @@ mod tests;
 /// Interval, in batches, at which the oldest request leads. It delays urgent requests by at most a sixteenth.
 const OLDEST_EVERY: u32 = 16;
 
-/// Inspections in a row that other requests wait for.
+/// Maximum number of consecutive inspections that other requests wait for.
 const LINE_RUNS_MAX: u32 = 15;
 
 /// The level of inspections in a [`Key`]. The priorities follow it.
@@ -98,7 +98,7 @@ pub(crate) struct RequestMeta {
     pub(crate) shape: Option<Arc<[u64]>>,
     /// The requested priority; 0 if unspecified.
     pub(crate) priority: u8,
-    /// Whether it has line priority.
+    /// Whether the request has line priority.
     pub(crate) is_line: bool,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
@@ -330,7 +330,7 @@ impl<J> Batcher<J> {
         if *level == LINE_LEVEL { self.first_of_others().or(first) } else { first }
     }
 
-    /// Returns the id of the first ready request that is no inspection.
+    /// Returns the id of the first ready request that is not an inspection.
     fn first_of_others(&self) -> Option<u64> {
         let (_, requests) = self.by_level.range(LINE_LEVEL + 1..).next()?;
         requests.first().map(|(_, id)| *id)

@@ -1,7 +1,7 @@
-//! Answers that are given again without a run.
+//! The response cache.
 //!
-//! The key is the SHA-256 of everything that the answer depends on; a cache belongs to one loaded version, so a new one
-//! never gives an old answer. A model with a state has none: its answers depend on what came before.
+//! The key is the SHA-256 of everything that the response depends on. A cache belongs to one loaded version, so a new
+//! version never returns a stale response. A stateful model has no cache: its responses depend on earlier requests.
 
 #[cfg(test)]
 mod tests;
@@ -13,53 +13,52 @@ use bytes::Bytes;
 use lineside_node_repository::settings::Cache;
 use lineside_wire::{InferParams, Parameter, Tensor};
 
-/// An answer that is larger than this part of the cache is not kept: it would drive out too many others.
-const PART_OF_CACHE: u64 = 8;
+/// A response larger than the capacity divided by this is not cached: it would evict too many others.
+const ENTRY_SIZE_DIVISOR: u64 = 8;
 
-/// Bytes that an answer takes beside its tensors: its key, its place in the table, and the counts by which the cache
-/// knows what is asked for often.
+/// Overhead of an entry: its key, its table slot and the cache's frequency counters.
 const ENTRY_BYTES: u64 = 256;
 
-/// Bytes that a tensor takes beside its elements and its name.
+/// Overhead of a tensor, excluding its elements and name.
 const TENSOR_BYTES: u64 = 128;
 
-/// Most bytes of the inputs of a request that is looked for: they are hashed on the network's thread, and two megabytes
-/// take about a millisecond of it.
+/// Maximum input size of a cacheable request. Inputs are hashed on the network thread, where two megabytes take about a
+/// millisecond.
 const INPUT_BYTES_MAX: usize = 2 << 20;
 
-/// Longest lifetime: a setting that says more means for ever.
+/// Cap on the configured lifetime. A longer one effectively means no expiry.
 const LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// The hash of everything that an answer depends on.
+/// The hash of everything that a response depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CacheKey([u8; 32]);
 
-/// The answers of one version.
+/// The cached responses of one version.
 #[derive(Debug)]
 pub(crate) struct ResponseCache {
-    answers: moka::sync::Cache<CacheKey, Arc<[Tensor]>>,
-    answer_bytes_max: u64,
+    responses: moka::sync::Cache<CacheKey, Arc<[Tensor]>>,
+    response_bytes_max: u64,
 }
 
 impl ResponseCache {
-    /// `None` where the settings want none.
+    /// Returns `None` if the settings disable the cache.
     pub(crate) fn new(settings: &Cache) -> Option<Self> {
         if settings.bytes_max == 0 {
             return None;
         }
-        let answers = moka::sync::Cache::builder()
+        let responses = moka::sync::Cache::builder()
             .max_capacity(settings.bytes_max)
-            .weigher(|_, answer: &Arc<[Tensor]>| u32::try_from(weight(answer)).unwrap_or(u32::MAX));
-        let answers = match settings.lifetime {
-            Some(lifetime) => answers.time_to_live(lifetime.0.min(LIFETIME_MAX)),
-            None => answers,
+            .weigher(|_, response: &Arc<[Tensor]>| u32::try_from(weight(response)).unwrap_or(u32::MAX));
+        let responses = match settings.lifetime {
+            Some(lifetime) => responses.time_to_live(lifetime.0.min(LIFETIME_MAX)),
+            None => responses,
         };
-        // A weight ends at 32 bits, so no answer may be as heavy.
-        let answer_bytes_max = (settings.bytes_max / PART_OF_CACHE).min(u64::from(u32::MAX));
-        Some(Self { answers: answers.build(), answer_bytes_max })
+        // Weights are 32-bit, so no response may weigh more.
+        let response_bytes_max = (settings.bytes_max / ENTRY_SIZE_DIVISOR).min(u64::from(u32::MAX));
+        Some(Self { responses: responses.build(), response_bytes_max })
     }
 
-    /// The key of a request. What names the model and its version is not in it. `None` for one that is too large.
+    /// Computes a request's key, which excludes the model name and version. Returns `None` if the request is too large.
     pub(crate) fn key(&self, params: &InferParams, inputs: &[Tensor]) -> Option<CacheKey> {
         let bytes: usize = inputs.iter().map(|input| input.bytes.len()).sum();
         if bytes > INPUT_BYTES_MAX {
@@ -78,7 +77,7 @@ impl ResponseCache {
             hash.bytes(output.as_bytes());
             hash.number(u64::from(*count));
         });
-        // The order in which inputs are sent changes no answer.
+        // The order of the inputs does not affect the response.
         let mut inputs: Vec<_> = inputs.iter().collect();
         inputs.sort_unstable_by_key(|input| input.name.as_str());
         hash.list(inputs.into_iter(), |hash, Tensor { name, datatype, shape, bytes }| {
@@ -90,34 +89,33 @@ impl ResponseCache {
         Some(hash.finish())
     }
 
-    /// The answer to a request like this one.
     pub(crate) fn get(&self, key: &CacheKey) -> Option<Vec<Tensor>> {
-        self.answers.get(key).map(|answer| answer.to_vec())
+        self.responses.get(key).map(|response| response.to_vec())
     }
 
-    /// Keeps an answer for the next request like this one.
+    /// Caches a response.
     ///
-    /// Its bytes are copied: those of an answer may be a few rows of what many requests were answered with, or memory
-    /// of the engine, and would hold all of it as long as the answer is kept.
+    /// The bytes are copied: they may be a slice of a whole batch's output or of engine memory, all of which the entry
+    /// would keep alive.
     pub(crate) fn put(&self, key: CacheKey, outputs: &[Tensor]) {
-        if self.answer_bytes_max < weight(outputs) {
+        if self.response_bytes_max < weight(outputs) {
             return;
         }
         let copied =
             |output: &Tensor| Tensor { bytes: Bytes::copy_from_slice(&output.bytes), ..output.clone() };
-        self.answers.insert(key, outputs.iter().map(copied).collect());
-        // The cache tidies up by itself, but only now and then: a burst of answers would pass the bound until then.
-        self.answers.run_pending_tasks();
+        self.responses.insert(key, outputs.iter().map(copied).collect());
+        // The cache evicts only periodically, so a burst of responses would exceed its capacity in between.
+        self.responses.run_pending_tasks();
     }
 }
 
-/// Bytes that an answer takes in the cache.
+/// Returns the size of a cache entry in bytes.
 fn weight(outputs: &[Tensor]) -> u64 {
     let one = |output: &Tensor| output.bytes.len() as u64 + output.name.len() as u64 + TENSOR_BYTES;
     outputs.iter().map(one).sum::<u64>() + ENTRY_BYTES
 }
 
-/// Hashes parts, each with its length, so that no two lists of parts give the same bytes.
+/// Hashes length-prefixed fields, so that different lists of fields never encode to the same bytes.
 struct Hash(Context);
 
 impl Hash {
@@ -135,7 +133,7 @@ impl Hash {
         items.for_each(|item| add(self, item));
     }
 
-    /// The kind is part of it: 1 and 1.0 may mean different things to a task.
+    /// Hashes a parameter with its type: 1 and 1.0 may mean different things to a task.
     fn parameter(&mut self, value: &Parameter) {
         match value {
             Parameter::Bool(value) => self.tagged(0, &[u8::from(*value)]),

@@ -1,15 +1,15 @@
-//! Cancellation of requests whose deadline passed or whose caller left: dropped from the queue, or stopped in their run.
+//! Cancels expired and abandoned requests: removes them from the queue, or aborts their run.
 //!
-//! One thread per node. It sleeps until the earliest deadline of a waiting or running request, or until the mesh says
-//! that callers went away ([`NodeService::abandoned`](crate::NodeService)), and costs the path of a call one comparison.
+//! One thread per node sleeps until the earliest deadline of a queued or running request, or until the mesh reports
+//! abandoned calls ([`NodeService::abandoned`](crate::NodeService)). It adds one comparison to the request path.
 //!
 //! ```text
-//!   push, begin ─ by(deadline): earlier than the next wake? ─┐           ┌─ lines: take out and answer
-//!   callers went away ─ look() ──────────────────────────────┴─► thread ─┤
-//!                                                                        └─ slots: stop the run
+//!   push, begin ─ wake_by(deadline), if before the next wake ─┐           ┌─ queues: remove and fail requests
+//!   callers cancelled ─ wake() ───────────────────────────────┴─► thread ─┤
+//!                                                                         └─ slots: abort the run
 //! ```
 //!
-//! It knows versions and their sessions weakly: nothing lives longer for being watched.
+//! The canceller holds weak references to versions and their sessions, so it never extends their lifetime.
 
 use std::{
     io,
@@ -39,26 +39,26 @@ use crate::{
     thread_guard::ThreadGuard,
 };
 
-/// Shortest time between two looks. A peer that takes calls back one by one makes the thread look a thousand times a
-/// second and no oftener, and no answer is later by more than this.
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
+/// Minimum interval between two polls. A peer that cancels calls one by one causes at most a thousand polls per second,
+/// and no response is delayed by more than this.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// The next wake of a thread that sleeps until it is told, or that looks just now: every deadline is earlier.
+/// The value of `next_wake` while the thread sleeps without a timer or is polling. Every deadline is earlier.
 const NEVER: u64 = u64::MAX;
 
-/// What runs in one session, where it can be stopped.
+/// Tracks the current run of one session, so that it can be aborted.
 pub(crate) struct Slot(Mutex<State>);
 
 struct State {
     stopper: Arc<dyn Stopper>,
-    /// Of the sessions that the run has borrowed.
+    /// The stoppers of the sessions that the run has borrowed.
     borrowed: Vec<Arc<dyn Stopper>>,
-    /// Who waits for the run; empty between two runs. It keeps its memory for the next.
+    /// The calls of the current run. Empty between runs, but keeps its allocation.
     running: Vec<RunningCall>,
     stopped: bool,
 }
 
-/// A call that runs, alone or joined with others.
+/// A running call, alone or in a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct RunningCall {
     pub(crate) cancelled: Cancelled,
@@ -70,18 +70,19 @@ impl Slot {
         Self(Mutex::new(State { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false }))
     }
 
-    /// Watches another session instead of the one before.
+    /// Resets the slot for a replacement session.
     pub(crate) fn renew(&self, stopper: Arc<dyn Stopper>) {
         *self.lock() = State { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false };
     }
 
-    /// A run of these calls begins. It may be stopped once nobody waits for any of them.
+    /// Registers the calls of a run, which may be aborted once all of them are cancelled or expired.
     pub(crate) fn begin(&self, running: impl IntoIterator<Item = RunningCall>) {
         self.lock().running.extend(running);
     }
 
-    /// Does part of the run on a borrowed session, which is stopped with the own one. `None` if that has happened already.
-    pub(crate) fn stopping_also<T>(&self, stopper: &Arc<dyn Stopper>, run: impl FnOnce() -> T) -> Option<T> {
+    /// Calls `run`, and meanwhile aborts a borrowed session together with the slot's own. Returns `None` if the run is
+    /// already aborted.
+    pub(crate) fn with_stopper<T>(&self, stopper: &Arc<dyn Stopper>, run: impl FnOnce() -> T) -> Option<T> {
         let mut state = self.lock();
         if state.stopped {
             return None;
@@ -97,7 +98,7 @@ impl Slot {
         Some(result)
     }
 
-    /// It has ended; true when it was stopped. The session can be used again.
+    /// Ends the run, makes the session reusable, and returns whether the run was aborted.
     pub(crate) fn end(&self) -> bool {
         let mut state = self.lock();
         state.running.clear();
@@ -108,10 +109,10 @@ impl Slot {
         stopped
     }
 
-    /// Stops the run if nobody waits for it any more. Gives the time of the next look at it: when the last of those whose
-    /// callers are there is too late.
-    fn look(&self, now: Instant) -> Option<Instant> {
-        // Held while it is stopped: a run that ends meanwhile waits here, and no stop can come after its reset.
+    /// Aborts the run if all its calls are cancelled or expired. Otherwise returns when to poll again: at the latest
+    /// deadline of the uncancelled calls.
+    fn poll(&self, now: Instant) -> Option<Instant> {
+        // The lock is held while stopping: a run that ends meanwhile blocks on it, so no stop can follow its reset.
         let mut state = self.lock();
         if state.stopped || state.running.is_empty() {
             return None;
@@ -131,7 +132,7 @@ impl Slot {
     }
 }
 
-/// A version that is watched.
+/// A version that is registered with the canceller.
 pub(crate) struct WatchedVersion {
     pub(crate) node: NodeId,
     pub(crate) name: ModelName,
@@ -139,11 +140,11 @@ pub(crate) struct WatchedVersion {
     pub(crate) queue: Arc<ModelQueue>,
     pub(crate) scheduler: Weak<Scheduler>,
     pub(crate) slots: Vec<Weak<Slot>>,
-    /// Forgotten when they are idle for too long, also where no further request comes.
+    /// Polled so that idle sequences expire even if no further request arrives.
     pub(crate) sequences: Option<Weak<Sequences>>,
 }
 
-/// When there is something to look at again.
+/// When the next poll is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     At(Instant),
@@ -155,28 +156,28 @@ impl WatchedVersion {
         self.scheduler.strong_count() == 0
     }
 
-    /// Answers what waits in vain, and counts it; gives when to look again.
+    /// Fails the cancelled and expired requests in the queue. Returns their number, and when to poll again.
     fn sweep(&self, now: Instant) -> (usize, Next) {
         let Some(scheduler) = self.scheduler.upgrade() else { return (0, Next::Never) };
         let SweepResult { removed, next, again } = scheduler.sweep(now);
         let count = removed.len();
         for waiting in removed {
-            let fault = in_vain(&self.name, &waiting, now);
+            let fault = abandoned_fault(&self.name, &waiting, now);
             if fault.code != FaultCode::Cancelled {
                 waiting.job.permit.record_delay(now);
             }
             let waited = now.saturating_duration_since(waiting.job.arrived);
             self.counters.dropped(&fault, waited);
-            self.answer(waiting.job, &fault, waited);
+            self.fail(waiting.job, &fault, waited);
         }
         match (again, next) {
-            (true, _) => (count, Next::At(now + LOOK_PAUSE)),
+            (true, _) => (count, Next::At(now + POLL_INTERVAL_MIN)),
             (false, Some(deadline)) => (count, Next::At(deadline)),
             (false, None) => (count, Next::Never),
         }
     }
 
-    /// Sends the request away whose place this claim may have; false where there is none.
+    /// Sheds one queued request that matches `filter`, and returns whether there was one.
     fn shed(&self, filter: &ShedFilter, now: Instant) -> bool {
         let shed = self.scheduler.upgrade().and_then(|scheduler| scheduler.shed(filter));
         let Some(WaitingRequest { job, .. }) = shed else { return false };
@@ -190,11 +191,11 @@ impl WatchedVersion {
         let fault =
             Fault::new(FaultCode::Busy, text).retry_after_ms(u64::try_from(again).unwrap_or(u64::MAX).max(1));
         self.counters.shed(job.permit.level(), waited);
-        self.answer(job, &fault, waited);
+        self.fail(job, &fault, waited);
         true
     }
 
-    fn answer(&self, mut job: QueuedRequest, fault: &Fault, waited: Duration) {
+    fn fail(&self, mut job: QueuedRequest, fault: &Fault, waited: Duration) {
         let report = RunReport {
             node: self.node,
             load: job.permit.finish(),
@@ -206,10 +207,10 @@ impl WatchedVersion {
         job.reply.fail(fault, Some(&report));
     }
 
-    /// Drops and stops what nobody waits for; gives when to look again.
-    fn look(&self, now: Instant) -> Next {
+    /// Cancels abandoned requests and runs, expires idle sequences, and returns when to poll again.
+    fn poll(&self, now: Instant) -> Next {
         let (_, next) = self.sweep(now);
-        let runs = self.slots.iter().filter_map(Weak::upgrade).filter_map(|slot| slot.look(now)).min();
+        let runs = self.slots.iter().filter_map(Weak::upgrade).filter_map(|slot| slot.poll(now)).min();
         let sequences = self.sequences.as_ref().and_then(Weak::upgrade);
         next.or(runs).or(sequences.and_then(|sequences| sequences.expire(now)))
     }
@@ -225,17 +226,17 @@ impl Next {
     }
 }
 
-/// Why a request that waits is not to be run, or `None` while somebody waits for it.
-pub(crate) fn unwanted(
+/// Returns the fault for a queued request that is cancelled or expired, or `None` if it should run.
+pub(crate) fn fault_if_abandoned(
     name: &ModelName,
     waiting: &WaitingRequest<QueuedRequest>,
     now: Instant,
 ) -> Option<Fault> {
     let wanted = now.into_std() < waiting.meta.deadline && !waiting.job.reply.cancelled().is_set();
-    (!wanted).then(|| in_vain(name, waiting, now))
+    (!wanted).then(|| abandoned_fault(name, waiting, now))
 }
 
-/// Whether a call failed only because nobody waited for it any more.
+/// Returns whether a call failed only because it was cancelled or timed out.
 pub(crate) const fn is_abandoned(fault: &Fault) -> bool {
     matches!(
         fault.code,
@@ -243,7 +244,7 @@ pub(crate) const fn is_abandoned(fault: &Fault) -> bool {
     )
 }
 
-fn in_vain(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Instant) -> Fault {
+fn abandoned_fault(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Instant) -> Fault {
     let job = &waiting.job;
     if job.reply.cancelled().is_set() {
         let fault = Fault::new(FaultCode::Cancelled, "the caller cancelled the call before it ran");
@@ -261,14 +262,14 @@ fn in_vain(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Insta
     Fault::new(FaultCode::DeadlineExceeded, text)
 }
 
-/// What looks for work that nobody waits for. The thread ends when the last of those who can tell it is gone.
+/// The handle of the cancellation thread, which exits when the handle is dropped.
 pub(crate) struct Canceller {
-    nudge: Sender<()>,
-    board: Arc<Board>,
+    wake_sender: Sender<()>,
+    shared: Arc<Shared>,
 }
 
-/// What the thread shares with those who tell it.
-struct Board {
+/// The state that the thread shares with its handle.
+struct Shared {
     began: Instant,
     /// When the thread wakes next, in nanoseconds after `began`.
     next_wake: AtomicU64,
@@ -279,63 +280,66 @@ impl Canceller {
     /// Starts the thread.
     ///
     /// # Errors
-    /// The system gives no more threads.
+    /// The thread cannot be spawned.
     pub(crate) fn start(alive: ThreadGuard) -> io::Result<Arc<Self>> {
-        let (watch, nudged) = Self::pair();
-        let board = Arc::clone(&watch.board);
+        let (canceller, wakeups) = Self::pair();
+        let shared = Arc::clone(&canceller.shared);
         thread::Builder::new().name("lineside-watch".to_owned()).spawn(move || {
-            board.run(&nudged);
+            shared.run(&wakeups);
             drop(alive);
         })?;
-        Ok(Arc::new(watch))
+        Ok(Arc::new(canceller))
     }
 
     fn pair() -> (Self, Receiver<()>) {
-        // One nudge is enough: who finds it there will be looked at with it.
-        let (nudge, nudged) = bounded(1);
+        // Wake-ups coalesce: one pending poll covers all senders.
+        let (wake_sender, wakeups) = bounded(1);
         let next_wake = AtomicU64::new(NEVER);
         let versions = ArcSwap::default();
-        (Self { nudge, board: Arc::new(Board { began: Instant::now(), next_wake, versions }) }, nudged)
+        (
+            Self { wake_sender, shared: Arc::new(Shared { began: Instant::now(), next_wake, versions }) },
+            wakeups,
+        )
     }
 
-    /// Looks after a version's waiting and running requests, as long as it is there.
+    /// Monitors a version's queued and running requests until the version is dropped.
     pub(crate) fn add(&self, version: WatchedVersion) {
         let version = Arc::new(version);
-        self.board.versions.rcu(|versions| {
+        self.shared.versions.rcu(|versions| {
             let alive = versions.iter().filter(|version| !version.is_gone());
             alive.chain([&version]).map(Arc::clone).collect::<Vec<_>>()
         });
     }
 
-    /// Something waits or runs that is to be looked at by then. It must be where a look finds it.
-    pub(crate) fn by(&self, deadline: Instant) {
-        // With the fence of `Board::look`: either this sees that the thread is about to look, or the look sees what
-        // was put there before this.
+    /// Ensures a poll no later than `deadline`. The request must already be in a scheduler or a slot.
+    pub(crate) fn wake_by(&self, deadline: Instant) {
+        // Pairs with the fence in `Shared::poll`: either this load sees that the thread is about to poll, or the poll
+        // sees the request.
         fence(Ordering::SeqCst);
-        if self.board.since_began(deadline) < self.board.next_wake.load(Ordering::Relaxed) {
-            self.look();
+        if self.shared.since_began(deadline) < self.shared.next_wake.load(Ordering::Relaxed) {
+            self.wake();
         }
     }
 
-    /// Some callers went away: look now.
-    pub(crate) fn look(&self) {
-        // Full, a nudge is on its way; closed, nothing is left to look at.
-        let _ = self.nudge.try_send(());
+    /// Triggers an immediate poll, after callers have cancelled.
+    pub(crate) fn wake(&self) {
+        // If the channel is full, a wake-up is pending. If it is closed, nothing is left to poll.
+        let _ = self.wake_sender.try_send(());
     }
 
-    /// Drops the waiting calls that nobody wants any more, on the thread of who asks, and counts them.
+    /// Fails the cancelled and expired queued calls on the current thread, and returns their number.
     pub(crate) fn sweep(&self, now: Instant) -> usize {
-        self.board.versions.load().iter().map(|version| version.sweep(now).0).sum()
+        self.shared.versions.load().iter().map(|version| version.sweep(now).0).sum()
     }
 }
 
 impl Canceller {
-    /// Sends a waiting call away, on the thread of who asks, so that one that claims its place can have it. False where
-    /// none may be sent away, or a session is looking for work just now.
+    /// Sheds a queued call on the current thread, in favour of a new one.
     ///
-    /// Of the lowest priority first; where two versions are alike, of the one that the claim is about.
+    /// The lowest priority is shed first, and on a tie a call of the new call's model. Returns `false` if no call
+    /// matches, or a session holds the batcher's lock.
     pub(crate) fn shed(&self, filter: &ShedFilter, now: Instant) -> bool {
-        let versions = self.board.versions.load();
+        let versions = self.shared.versions.load();
         let mut ranked: Vec<_> =
             versions.iter().filter_map(|version| Some((filter.rank(&version.queue)?, version))).collect();
         ranked.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
@@ -343,31 +347,31 @@ impl Canceller {
     }
 }
 
-impl Board {
-    fn run(&self, nudged: &Receiver<()>) {
+impl Shared {
+    fn run(&self, wakeups: &Receiver<()>) {
         let mut next = Next::Never;
         loop {
             let woken = match next {
-                Next::At(at) => nudged.recv_deadline(at.into_std()),
-                Next::Never => nudged.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                Next::At(at) => wakeups.recv_deadline(at.into_std()),
+                Next::Never => wakeups.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             if woken == Err(RecvTimeoutError::Disconnected) {
                 return;
             }
-            next = guarded(|| self.look(Instant::now())).unwrap_or_else(|panic| {
+            next = guarded(|| self.poll(Instant::now())).unwrap_or_else(|panic| {
                 error!(panic, "the sweep of abandoned calls panicked");
                 Next::Never
             });
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL_MIN);
         }
     }
 
-    /// Looks at everything; gives when to look again.
-    fn look(&self, now: Instant) -> Next {
+    /// Polls every version, and returns when to poll again.
+    fn poll(&self, now: Instant) -> Next {
         self.next_wake.store(NEVER, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         let versions = self.versions.load();
-        let next = versions.iter().fold(Next::Never, |next, version| match version.look(now) {
+        let next = versions.iter().fold(Next::Never, |next, version| match version.poll(now) {
             Next::At(at) => next.or(Some(at)),
             Next::Never => next,
         });
@@ -375,7 +379,7 @@ impl Board {
             Next::At(at) => self.since_began(at),
             Next::Never => NEVER,
         };
-        // Who came in meanwhile saw `NEVER` and has nudged: the thread will look again at once.
+        // A concurrent `wake_by` saw `NEVER` and sent a wake-up, so the thread polls again at once.
         self.next_wake.store(wake, Ordering::Relaxed);
         if versions.iter().any(|version| version.is_gone()) {
             self.versions.rcu(|versions| {

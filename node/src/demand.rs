@@ -1,4 +1,4 @@
-//! Models that are loaded when somebody asks for them: which calls wait, and which versions make room.
+//! On-demand loading: which calls wait for a load, and which versions are evicted.
 //!
 //! Pure state: no lock, no clock, no engine.
 
@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use lineside_node_repository::VersionId;
 use tokio::time::Instant;
 
-/// Most calls that wait for models to be loaded. Each holds its tensors; a model that loads has a queue that is not
-/// longer.
+/// Maximum number of calls that wait for loads. Each holds its tensors, and a loaded model's queue is no longer.
 pub(crate) const WAITING_MAX: usize = 256;
 
 /// The calls that wait for versions to be loaded.
 #[derive(Debug)]
 pub(crate) struct ParkedCalls<C> {
-    /// By version. One that is here was ordered, also when nobody waits any more: it is ordered once.
+    /// A key means that the version's load was requested. It outlives its calls, so the load is requested only once.
     waiting: BTreeMap<VersionId, Vec<(Instant, C)>>,
     count: usize,
     max: usize,
@@ -25,10 +24,10 @@ impl<C> ParkedCalls<C> {
         Self { waiting: BTreeMap::new(), count: 0, max }
     }
 
-    /// Takes a call in, until its deadline; true when its version is to be ordered.
+    /// Parks a call until its deadline, and returns whether the version's load must be requested.
     ///
     /// # Errors
-    /// There is no room; the call comes back.
+    /// Returns the call if the limit is reached.
     pub(crate) fn park(&mut self, id: &VersionId, deadline: Instant, call: C) -> Result<bool, C> {
         if self.max <= self.count {
             return Err(call);
@@ -39,7 +38,7 @@ impl<C> ParkedCalls<C> {
         Ok(is_new)
     }
 
-    /// Whether anybody waits for a version whose order is carried out now. Where nobody does, the order is over.
+    /// Returns whether any call waits for a version that is about to load. If none does, forgets the load request.
     pub(crate) fn is_awaited(&mut self, id: &VersionId) -> bool {
         let awaited = self.waiting.get(id).is_some_and(|calls| !calls.is_empty());
         if !awaited {
@@ -48,14 +47,14 @@ impl<C> ParkedCalls<C> {
         awaited
     }
 
-    /// Takes out the calls for a version, in the order in which they came.
+    /// Removes the calls for a version, in arrival order.
     pub(crate) fn take(&mut self, id: &VersionId) -> Vec<C> {
         let calls = self.waiting.remove(id).unwrap_or_default();
         self.count -= calls.len();
         calls.into_iter().map(|(_, call)| call).collect()
     }
 
-    /// Takes out the calls whose time is up, and those of which this says it.
+    /// Removes the calls that have expired or match `is_unwanted`.
     pub(crate) fn take_unwanted(&mut self, now: Instant, is_unwanted: impl Fn(&C) -> bool) -> Vec<C> {
         let is_over = |(deadline, call): &mut (Instant, C)| *deadline <= now || is_unwanted(call);
         let calls = self.waiting.values_mut();
@@ -69,7 +68,7 @@ impl<C> ParkedCalls<C> {
         self.count
     }
 
-    /// The earliest deadline of those that wait.
+    /// Returns the earliest deadline of the parked calls.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.waiting.values().flatten().map(|(deadline, _)| *deadline).min()
     }
@@ -79,29 +78,28 @@ impl<C> ParkedCalls<C> {
     }
 }
 
-/// A loaded version, as far as its memory goes.
+/// A loaded version, as a candidate for eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResidentVersion {
     pub(crate) id: VersionId,
     pub(crate) bytes: u64,
-    /// When it answered last, or was loaded, in milliseconds since 1970.
+    /// The time of the last response or of the load, in milliseconds since 1970.
     pub(crate) used_ms: u64,
-    /// It has calls, or keeps the state of sequences: it stays.
+    /// Whether the version is exempt from eviction, for example because it has calls or sequence state.
     pub(crate) busy: bool,
 }
 
-/// Which versions go, so that one of `need` bytes fits: those that were not used for the longest, and no more of them
-/// than needed.
+/// Selects the versions to evict so that `need` bytes fit: least recently used first, and no more than necessary.
 ///
 /// # Errors
-/// It does not fit beside those that have to stay; how many bytes these take.
+/// Returns the bytes of the busy versions if `need` does not fit beside them.
 pub(crate) fn to_evict(residents: &[ResidentVersion], need: u64, max: u64) -> Result<Vec<VersionId>, u64> {
     let sum = |residents: &mut dyn Iterator<Item = &ResidentVersion>| {
         residents.map(|resident| resident.bytes).fold(0, u64::saturating_add)
     };
-    let stays = sum(&mut residents.iter().filter(|resident| resident.busy));
-    if max < need.saturating_add(stays) {
-        return Err(stays);
+    let busy_bytes = sum(&mut residents.iter().filter(|resident| resident.busy));
+    if max < need.saturating_add(busy_bytes) {
+        return Err(busy_bytes);
     }
     let mut left = sum(&mut residents.iter()).saturating_add(need);
     let mut idle: Vec<&ResidentVersion> = residents.iter().filter(|resident| !resident.busy).collect();
@@ -114,7 +112,7 @@ pub(crate) fn to_evict(residents: &[ResidentVersion], need: u64, max: u64) -> Re
         left = left.saturating_sub(resident.bytes);
         gone.push(resident);
     }
-    // A small one that went first is not needed where a large one had to go after it.
+    // Evicting a large version can make an earlier, smaller eviction unnecessary.
     let mut evicted = Vec::new();
     while let Some(resident) = gone.pop() {
         match left.saturating_add(resident.bytes) {
@@ -181,11 +179,11 @@ mod tests {
 
     #[test]
     fn who_was_not_asked_for_the_longest_makes_room() {
-        let floor = [resident("weld", 40, 3), resident("press", 40, 1), resident("saw", 10, 2)];
-        assert_eq!(to_evict(&floor, 10, 100), Ok(vec![]));
-        assert_eq!(to_evict(&floor, 20, 100), Ok(vec![id("press")]));
-        assert_eq!(to_evict(&floor, 60, 100), Ok(vec![id("press"), id("saw")]));
-        assert_eq!(to_evict(&floor, 101, 100), Err(0));
+        let residents = [resident("weld", 40, 3), resident("press", 40, 1), resident("saw", 10, 2)];
+        assert_eq!(to_evict(&residents, 10, 100), Ok(vec![]));
+        assert_eq!(to_evict(&residents, 20, 100), Ok(vec![id("press")]));
+        assert_eq!(to_evict(&residents, 60, 100), Ok(vec![id("press"), id("saw")]));
+        assert_eq!(to_evict(&residents, 101, 100), Err(0));
     }
 
     #[test]
@@ -201,15 +199,15 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_evicted_is_enough_and_not_more(
-            floor in prop::collection::vec((0_u64..50, 0_u64..9, any::<bool>()), 0..8), need in 0_u64..80, max in 1_u64..120,
+            residents in prop::collection::vec((0_u64..50, 0_u64..9, any::<bool>()), 0..8), need in 0_u64..80, max in 1_u64..120,
         ) {
-            let floor: Vec<_> = floor.into_iter().enumerate()
+            let residents: Vec<_> = residents.into_iter().enumerate()
                 .map(|(at, (bytes, used_ms, busy))| ResidentVersion { busy, ..resident(&format!("m{at}"), bytes, used_ms) })
                 .collect();
             let left = |gone: &[VersionId]| -> u64 {
-                floor.iter().filter(|resident| !gone.contains(&resident.id)).map(|resident| resident.bytes).sum()
+                residents.iter().filter(|resident| !gone.contains(&resident.id)).map(|resident| resident.bytes).sum()
             };
-            match to_evict(&floor, need, max) {
+            match to_evict(&residents, need, max) {
                 Ok(gone) => {
                     prop_assert!(left(&gone) + need <= max);
                     for at in 0..gone.len() {
@@ -217,9 +215,9 @@ mod tests {
                         fewer.remove(at);
                         prop_assert!(max < left(&fewer) + need, "{} need not go", gone[at].name);
                     }
-                    prop_assert!(floor.iter().all(|resident| !resident.busy || !gone.contains(&resident.id)));
+                    prop_assert!(residents.iter().all(|resident| !resident.busy || !gone.contains(&resident.id)));
                 }
-                Err(stays) => prop_assert!(max < stays + need),
+                Err(busy_bytes) => prop_assert!(max < busy_bytes + need),
             }
         }
     }

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!   a run ─┬─ under 2 ms, or no core is idle ──────► the worker's own session, on one core
-//!          ├─ many rows or batches of texts ───────► parts, side by side on idle sessions
+//!          ├─ many rows or batches of texts ───────► shards, in parallel on idle sessions
 //!          └─ the node is otherwise idle ──────────► the version's wide session, on all cores
 //! ```
 //!
-//! The choice is made for each run. A request that arrives meanwhile starts at once and shares the cores until that run or
-//! part ends. It waits only if its own session is lent, and then for one part.
+//! The choice is made for each run. A request that arrives meanwhile starts at once and shares the cores until that run
+//! or shard ends. It waits only if its own session is lent, and then for one shard.
 //!
-//! An inspection makes its choice as if there were no other work, which pauses before its next run or part.
+//! An inspection makes its choice as if there were no other work, which pauses before its next run or shard.
 
 mod cores;
 mod instances;
@@ -35,14 +35,14 @@ pub(crate) use self::{
 };
 use crate::{cancellation::Slot, queue::ModelQueue, reply::SavedTime};
 
-/// Fewest parts for each core that beat a wide run: with fewer, cores stand idle while the last part runs.
-const PARTS_PER_CORE_MIN: u64 = 2;
+/// Minimum shards per core to beat a wide run: with fewer, cores are idle while the last shard runs.
+const SHARDS_PER_CORE_MIN: u64 = 2;
 
-/// A worker's session for the time of one request, which counts as a busy core and borrows idle ones.
+/// A worker's session for the duration of one request, which counts as a busy core and borrows idle ones.
 pub(crate) struct ElasticSession<'a> {
     own: &'a mut dyn Session,
     instances: &'a Instances,
-    /// Stops borrowed sessions together with the own one.
+    /// Stops borrowed sessions together with the worker's own.
     slot: &'a Slot,
     saved: SavedTime,
     own_core: OwnCore<'a>,
@@ -60,7 +60,7 @@ struct OwnCore<'a> {
 impl OwnCore<'_> {
     fn give_way(&self) {
         if self.cores.line().reserved() > 0 {
-            // An inspection that waits for a session of this model gets one only if their requests end.
+            // An inspection that is queued for this model gets a session only when a running request finishes.
             let pause = self.permit.give_way(|| self.queue.has_line_queued());
             self.paused.set(self.paused.get() + pause);
         }
@@ -84,28 +84,28 @@ impl<'a> ElasticSession<'a> {
         Self { own, instances, slot, saved: SavedTime::default(), own_core, _reserved: reserved }
     }
 
-    /// How long the request has given way to inspections.
+    /// Returns how long the request has yielded to inspections.
     pub(crate) fn paused(&self) -> Duration {
         self.own_core.paused.get()
     }
 
-    /// Frees the core, and returns what borrowed ones saved.
+    /// Frees the core, and returns the time that borrowed cores saved.
     ///
-    /// Call it before the response is sent, or the caller's next request may find the node busy.
+    /// Call this before the response is sent, or the caller's next request may find the node busy.
     pub(crate) fn finish(self) -> SavedTime {
         self.saved
     }
 
-    /// Whether the wide session serves so many parts better than idle sessions would.
-    fn prefers_wide(&self, parts: u64) -> bool {
+    /// Returns whether the wide session is faster than running `shards` shards on idle sessions.
+    fn prefers_wide(&self, shards: u64) -> bool {
         let (wide, cores) = (&self.instances.wide, self.own_core.cores);
-        let has_few_parts = |threads: u32| parts < PARTS_PER_CORE_MIN * u64::from(threads);
+        let has_few_shards = |threads: u32| shards < SHARDS_PER_CORE_MIN * u64::from(threads);
         wide.as_ref().is_some_and(|(wide, threads)| {
-            has_few_parts(*threads) && !wide.is_broken() && cores.are_others_idle()
+            has_few_shards(*threads) && !wide.is_broken() && cores.are_others_idle()
         })
     }
 
-    /// `None` where the run is short or another core is busy.
+    /// Runs on the wide session. Returns `None` if the run is short or another core is busy.
     fn run_wide(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Option<Result<Vec<Tensor>, RunError>> {
         let (wide, threads) = self.instances.wide.as_ref()?;
         if !self.instances.times().wants_wide(input_bytes(inputs)) {
@@ -114,7 +114,7 @@ impl<'a> ElasticSession<'a> {
         let _cores = self.own_core.cores.borrow_all()?;
         let mut wide = wide.borrow()?;
         let ran =
-            self.slot.stopping_also(&wide.session.stopper(), || timed(wide.session.as_mut(), inputs, wanted));
+            self.slot.with_stopper(&wide.session.stopper(), || timed(wide.session.as_mut(), inputs, wanted));
         wide.count_memory();
         let Some((outputs, run)) = ran else { return Some(Err(RunError::Stopped)) };
         if outputs.is_ok() {
@@ -147,7 +147,7 @@ impl Session for ElasticSession<'_> {
     }
 
     fn expects_part(&self) -> bool {
-        // Never for an inspection itself, whose cores have a gate that nobody reserves.
+        // Always false for an inspection itself, since the gate of its cores is never reserved.
         self.own_core.cores.line().expects_part()
     }
 
@@ -157,13 +157,13 @@ impl Session for ElasticSession<'_> {
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
         self.own_core.give_way();
-        let parts = self.instances.splitting.parts_max(inputs);
-        // Most small requests end here, without a lock or a look at the clock.
-        if parts < 2 && self.instances.wide.is_none() {
+        let shards = self.instances.splitting.shards_max(inputs);
+        // The fast path for most small requests: no lock and no clock read.
+        if shards < 2 && self.instances.wide.is_none() {
             return self.own.run(inputs, wanted);
         }
-        let splits = 2 <= parts && !self.prefers_wide(parts);
-        let outputs = splits.then(|| self.run_split(inputs, wanted, parts)).flatten();
+        let splits = 2 <= shards && !self.prefers_wide(shards);
+        let outputs = splits.then(|| self.run_split(inputs, wanted, shards)).flatten();
         outputs.unwrap_or_else(|| self.run_whole(inputs, wanted))
     }
 
@@ -171,7 +171,7 @@ impl Session for ElasticSession<'_> {
         if batches.len() < 2 || self.threads() == 1 || self.prefers_wide(batches.len() as u64) {
             return batches.iter().map(|inputs| self.run(inputs, wanted)).collect();
         }
-        self.run_parts(batches, wanted).map(|(outputs, _)| outputs)
+        self.run_shards(batches, wanted).map(|(outputs, _)| outputs)
     }
 }
 

@@ -1,7 +1,7 @@
-//! A model repository looked at without a node: what would serve from it, with what, and why the rest would not.
+//! Checks a model repository without a node: which versions would serve, with which settings, and why others would not.
 //!
-//! Settings and files are looked at in any case; with an [`Opening`] each version is opened as a node would open it, and
-//! measured. Nothing is served, and nothing is written.
+//! Settings and files are always checked. With an [`Opening`], each version is also opened as on a node, and measured.
+//! Nothing is served or written.
 
 mod steps;
 
@@ -37,21 +37,21 @@ use crate::opening::{ModelOpener, ScannedVersion, compile_wasm};
 pub struct Opening {
     /// ONNX Runtime's library.
     pub library: PathBuf,
-    /// How they are tried first; `None` opens them in this process alone, which a model may end.
+    /// The configuration of validation runs. With `None`, models are opened only in this process, which they may crash.
     pub trial: Option<ValidationConfig>,
 }
 
-/// A repository as it was found.
+/// The result of examining a repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Examination {
-    /// By name.
+    /// The models, sorted by name.
     pub models: Vec<ExaminedModel>,
-    /// What is no model, and why.
+    /// The entries that are not models, with reasons.
     pub refused: Vec<NoModel>,
 }
 
 impl Examination {
-    /// Whether everything that lies there can be used.
+    /// Returns whether every entry of the repository is usable.
     #[must_use]
     pub fn is_good(&self) -> bool {
         let is_bad = |version: &ExaminedVersion| version.outlook == Outlook::Unavailable;
@@ -59,10 +59,10 @@ impl Examination {
     }
 }
 
-/// Something that is no model.
+/// A repository entry that is not a model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NoModel {
-    /// Its path within the repository.
+    /// The entry's path within the repository.
     pub path: PathBuf,
     /// What is wrong and what to do.
     pub reason: String,
@@ -71,60 +71,60 @@ pub struct NoModel {
 /// A model as [`examine`] found it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ExaminedModel {
-    /// Its name.
+    /// The model's name.
     pub name: ModelName,
-    /// Its settings' file within the repository; `None` where it has none.
+    /// The path of the settings file within the repository, if there is one.
     pub source: Option<String>,
-    /// What it would be run with, as TOML: every key, those without a value as a comment. Empty where they are wrong.
+    /// The effective settings as TOML, with unset keys as comments. Empty if the settings are invalid.
     pub settings: String,
-    /// What the person who wrote them should know.
+    /// Warnings about the settings.
     pub warnings: Vec<String>,
-    /// By number.
+    /// The versions, in ascending order.
     pub versions: Vec<ExaminedVersion>,
 }
 
 /// A version of a model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ExaminedVersion {
-    /// Its number.
+    /// The version number.
     pub version: ModelVersion,
-    /// What a node would make of it.
+    /// Whether a node would serve the version.
     pub outlook: Outlook,
-    /// Why it would not serve.
+    /// Why the version would not serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What its file says.
+    /// The metadata of the model file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileFacts>,
-    /// How a node would run it, where it was opened. Its warnings hold those of the settings.
+    /// How a node would run the version, if it was opened. The warnings include those about the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub engine: Option<EngineInfo>,
-    /// Its inputs, where it was opened.
+    /// The model's inputs, if it was opened.
     pub inputs: Vec<TensorSpec>,
-    /// Its outputs, likewise.
+    /// The model's outputs, if it was opened.
     pub outputs: Vec<TensorSpec>,
-    /// Its tasks: as a node finds them where it was opened, else as far as its files tell.
+    /// The model's tasks: as a node detects them if it was opened, otherwise as far as its files declare them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskInfo>,
-    /// Why it serves raw tensors only, and what changes that.
+    /// Why the version serves only raw tensors, and how to change that.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub task_rejection: String,
 }
 
-/// What a node would make of a version.
+/// Whether a node would serve a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Outlook {
-    /// It serves, as far as was looked.
+    /// The version passed all checks that were run.
     Ready,
-    /// The settings do not choose it.
+    /// The version policy does not select the version.
     NotChosen,
-    /// It does not serve.
+    /// The version cannot serve.
     Unavailable,
 }
 
 impl Outlook {
-    /// As it is listed.
+    /// Returns the label for listings.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -135,25 +135,25 @@ impl Outlook {
     }
 }
 
-/// What a model's file says before it is opened.
+/// The metadata that is read from a model's files without opening a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct FileFacts {
     /// SHA-256 of the model's files.
     pub sha256: String,
-    /// Bytes of all of them.
+    /// The total size of the model's files.
     pub bytes: u64,
-    /// Files with weights, beside the model.
+    /// The external weight files.
     pub external: Vec<PathBuf>,
     /// Operator domains and their versions; ONNX's own is `ai.onnx`.
     pub opsets: Vec<(String, i64)>,
-    /// Who made it, as it says itself.
+    /// The producer that the file names.
     pub producer: String,
-    /// Of a language model in a GGUF file.
+    /// The GGUF metadata, for a language model in that format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gguf: Option<GgufFacts>,
 }
 
-/// Why a repository cannot be looked at.
+/// Why a repository cannot be examined.
 #[derive(Debug, thiserror::Error)]
 pub enum ExamineError {
     /// The directory cannot be read.
@@ -161,31 +161,31 @@ pub enum ExamineError {
     Repository {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// The file is no ONNX Runtime that can be used.
+    /// The file is not a usable ONNX Runtime library.
     #[error("{} is not a usable ONNX Runtime: {reason}", path.display())]
     Library {
         /// The file.
         path: PathBuf,
-        /// What the loader said.
+        /// The error from loading the library.
         reason: String,
     },
 }
 
-/// Looks at the repository in `models`; with `opening` also opens and measures what would serve.
+/// Examines the repository in `models`. With `opening`, also opens and measures the versions that would serve.
 ///
-/// Takes as long as all its files take to read, and with `opening` to load and to run, one after the other.
+/// Blocks while it reads all files and, with `opening`, loads and runs the models one after another.
 ///
 /// # Errors
-/// The repository or the library cannot be used. A model that cannot be used is a finding.
+/// The repository or the library is unusable. An unusable model is reported in the result.
 pub fn examine(models: &Path, opening: Option<&Opening>) -> Result<Examination, ExamineError> {
     let opener = opening.map(|opening| opener(models, opening)).transpose()?;
-    look(models, opener.as_ref(), None)
+    examine_repository(models, opener.as_ref(), None)
 }
 
-/// The same for one model of the repository, or for what is none under that name.
+/// Like [`examine`], but only for the model or rejected entry called `name`.
 ///
 /// # Errors
 /// As [`examine`].
@@ -195,14 +195,14 @@ pub fn examine_one(
     opening: Option<&Opening>,
 ) -> Result<Examination, ExamineError> {
     let opener = opening.map(|opening| opener(models, opening)).transpose()?;
-    look(models, opener.as_ref(), Some(name))
+    examine_repository(models, opener.as_ref(), Some(name))
 }
 
 fn opener(models: &Path, opening: &Opening) -> Result<ModelOpener, ExamineError> {
     let Opening { library, trial } = opening.clone();
     let engine = OnnxRuntime::load(&library)
         .map_err(|error| ExamineError::Library { path: library.clone(), reason: error.to_string() })?;
-    // One session is enough to see, and nothing of it is kept.
+    // One session suffices for a check, and nothing is cached.
     let sessions = NonZeroUsize::MIN;
     let engine: Arc<dyn Backend> = Arc::new(engine);
     Ok(ModelOpener {
@@ -217,7 +217,7 @@ fn opener(models: &Path, opening: &Opening) -> Result<ModelOpener, ExamineError>
     })
 }
 
-fn look(
+fn examine_repository(
     models: &Path,
     opener: Option<&ModelOpener>,
     only: Option<&str>,
@@ -237,12 +237,13 @@ fn look(
             first == Path::new(only) || first.file_stem().is_some_and(|stem| stem == only)
         })
     };
-    let told = scan.refused.into_iter().filter(|refused| only.is_none_or(|only| is_of(&refused.path, only)));
-    let refused = told.map(|RejectedEntry { path, reason }| NoModel { path, reason }).collect();
+    let rejected =
+        scan.refused.into_iter().filter(|refused| only.is_none_or(|only| is_of(&refused.path, only)));
+    let refused = rejected.map(|RejectedEntry { path, reason }| NoModel { path, reason }).collect();
     Ok(Examination { models, refused })
 }
 
-/// One model of a repository, and what opens it.
+/// The context for examining one model.
 #[derive(Clone, Copy)]
 struct Examiner<'a> {
     scan: &'a Scan,
@@ -256,7 +257,7 @@ fn model(
     versions: &BTreeMap<ModelVersion, Result<Files, String>>,
 ) -> ExaminedModel {
     let name = examiner.name.clone();
-    // They are the same for all versions, but each version of a pipeline is a file of its own.
+    // All versions share the settings, except that each version of a pipeline is its own file.
     let pipeline =
         versions.values().flatten().next_back().filter(|files| files.format() == ModelFormat::Pipeline);
     let place = pipeline.or_else(|| versions.values().flatten().next()).map(|files| &files.settings);
@@ -281,14 +282,14 @@ fn model(
     ExaminedModel {
         name,
         source: source.path().map(str::to_owned),
-        // Most keys with a default do not apply to these, and their own are not among them.
+        // Most default keys do not apply to pipelines and WebAssembly models, and their own keys would be missing.
         settings: if settings.steps.is_some() || settings.wasm.is_some() {
             source.text().to_owned()
         } else {
             effective_settings(&settings)
         },
         warnings: source.warnings().to_vec(),
-        versions: judged(examiner, &settings, versions),
+        versions: examine_versions(examiner, &settings, versions),
     }
 }
 
@@ -298,31 +299,31 @@ fn read(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
     Ok((source, settings))
 }
 
-/// From the highest down: where one cannot serve, the next one may have to stand in.
-fn judged(
+/// Examines the versions in descending order, since the next one may be the fallback for one that cannot serve.
+fn examine_versions(
     examiner: Examiner<'_>,
     settings: &Settings,
     versions: &BTreeMap<ModelVersion, Result<Files, String>>,
 ) -> Vec<ExaminedVersion> {
-    let mut there: BTreeSet<_> = versions.keys().copied().collect();
-    let mut judged = Vec::new();
+    let mut present: BTreeSet<_> = versions.keys().copied().collect();
+    let mut examined = Vec::new();
     for (number, files) in versions.iter().rev() {
-        let is_chosen = policy::chosen(&there, &settings.versions).contains(number);
+        let is_chosen = policy::chosen(&present, &settings.versions).contains(number);
         let mut version = match files {
-            Ok(files) => one(examiner, settings, *number, files, is_chosen),
+            Ok(files) => examine_version(examiner, settings, *number, files, is_chosen),
             Err(reason) => unavailable(*number, reason.clone()),
         };
         match version.outlook {
             Outlook::NotChosen => {
                 version.reason = Some(format!("its settings choose {}", policy::words(&settings.versions)));
             }
-            Outlook::Unavailable if policy::falls_back(&settings.versions) => drop(there.remove(number)),
+            Outlook::Unavailable if policy::falls_back(&settings.versions) => drop(present.remove(number)),
             Outlook::Unavailable | Outlook::Ready => {}
         }
-        judged.push(version);
+        examined.push(version);
     }
-    judged.reverse();
-    judged
+    examined.reverse();
+    examined
 }
 
 fn unavailable(version: ModelVersion, reason: String) -> ExaminedVersion {
@@ -339,7 +340,7 @@ fn unavailable(version: ModelVersion, reason: String) -> ExaminedVersion {
     }
 }
 
-fn one(
+fn examine_version(
     Examiner { scan: repository, opener, name }: Examiner<'_>,
     settings: &Settings,
     number: ModelVersion,
@@ -412,8 +413,8 @@ fn check_graphless(repository: &Scan, files: &Files) -> Result<Signature, String
     }
 }
 
-/// The tasks that follow from the tensors which the graph declares. ONNX Runtime may infer more of them, so settings that do
-/// not fit these are no finding.
+/// Derives the tasks from the tensors that the graph declares. ONNX Runtime may infer more about the tensors, so
+/// settings that do not match them are not reported.
 fn declared_tasks(
     files: &Files,
     graph: &scan::ScannedModel,

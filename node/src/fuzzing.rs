@@ -1,46 +1,46 @@
-//! What the fuzz targets reach of this crate. No part of its interface.
+//! Entry points for the fuzz targets. Not public API.
 
 #![doc(hidden)]
 
 pub use lineside_node_generation::{fuzz_reasoning as reasoning, fuzz_tool_calls as tool_calls};
 pub use lineside_node_pipeline::fuzzing::pipeline;
 
-/// Longest reason, in bytes: it is written into lists and logs.
+/// Maximum length of a rejection reason, which appears in listings and logs.
 const REASON_BYTES_MAX: usize = 2048;
 
-/// The bytes of a model's file, as a node reads them before ONNX Runtime does. Says whether they are taken.
+/// Scans a model file as a node does before ONNX Runtime reads it, and returns whether it is accepted.
 ///
 /// # Panics
-/// A reason repeats what the file says without measure.
+/// The rejection reason quotes the file at unbounded length.
 pub fn model(bytes: &[u8]) -> bool {
-    is_taken(lineside_node_repository::scan::refusal(bytes))
+    is_accepted(lineside_node_repository::scan::refusal(bytes))
 }
 
-/// The bytes of a language model in the form of llama.cpp, likewise.
+/// Scans a language model in llama.cpp's GGUF format, and returns whether it is accepted.
 ///
 /// # Panics
 /// As [`model`].
 pub fn gguf(bytes: &[u8]) -> bool {
-    is_taken(lineside_node_repository::gguf::refusal(bytes))
+    is_accepted(lineside_node_repository::gguf::refusal(bytes))
 }
 
-/// The bytes of a table in a request, CSV or JSON, likewise.
+/// Parses a request's CSV or JSON table, and returns whether it is accepted.
 ///
 /// # Panics
 /// As [`model`].
 pub fn table(bytes: &[u8]) -> bool {
-    is_taken(lineside_node_tasks::table_rejection(bytes))
+    is_accepted(lineside_node_tasks::table_rejection(bytes))
 }
 
-/// The bytes of a BMP file in a request. Says whether its rows are read in place.
+/// Decodes a request's BMP file, and returns whether its rows are read in place.
 ///
 /// # Panics
-/// They differ from what the general decoder reads.
+/// The rows differ from those of the general decoder.
 pub fn bmp(bytes: &[u8]) -> bool {
     lineside_node_tasks::is_bmp_read_in_place(bytes)
 }
 
-fn is_taken(reason: Option<String>) -> bool {
+fn is_accepted(reason: Option<String>) -> bool {
     let Some(reason) = reason else { return true };
     assert!(reason.len() <= REASON_BYTES_MAX, "a reason of {} bytes", reason.len());
     false

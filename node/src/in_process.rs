@@ -1,8 +1,8 @@
-//! Inferences of the process that the node is in: no frame, no encryption, and no copy of their tensors.
+//! In-process inference: no framing, no encryption and no tensor copies.
 //!
-//! They take the same way through the node as those of peers, from the look whether they fit to the answer; only what brings
-//! them and takes their answers is another ([`Reply`]). What has its answer before it comes to a model goes over the network,
-//! as if there were no shorter way: so nothing is said in two places.
+//! These calls follow the same path through the node as those of peers, from validation to the response; only the
+//! transport differs ([`Reply`]). A call that would be rejected before it reaches a model falls back to the network, so
+//! that each rejection is implemented once.
 
 use std::{
     pin::Pin,
@@ -23,26 +23,25 @@ use crate::{
     service::{ModelCall, NodeService},
 };
 
-/// Longest texts of a request, in bytes, with which its document is certain to be shorter than one may be. What is longer
-/// goes over the network, where its length is known.
-const TEXTS_BYTES_MAX: usize = 16 << 10;
+/// Maximum total length of a request's strings at which its document is certain to fit the size limit. A longer request
+/// goes over the network, where its encoded length is known.
+const STRING_BYTES_MAX: usize = 16 << 10;
 
-/// An inference on its way. Dropped, it is cancelled.
+/// An inference in flight. Dropping it cancels the call.
 pub struct InProcessCall {
-    answer: oneshot::Receiver<Result<Inferred, Failed>>,
+    response: oneshot::Receiver<Result<Inferred, Failed>>,
     cancelled: Cancelled,
-    /// Looks after calls that nobody waits for any more.
-    watch: Arc<Canceller>,
-    is_answered: bool,
+    canceller: Arc<Canceller>,
+    is_complete: bool,
 }
 
 impl Future for InProcessCall {
     type Output = Result<Inferred, Failed>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answered = std::task::ready!(Pin::new(&mut self.answer).poll(cx));
-        self.is_answered = true;
-        Poll::Ready(answered.unwrap_or_else(|_| {
+        let outcome = std::task::ready!(Pin::new(&mut self.response).poll(cx));
+        self.is_complete = true;
+        Poll::Ready(outcome.unwrap_or_else(|_| {
             let text = "the call was dropped without a response; see this member's log";
             Err((Fault::new(FaultCode::Internal, text), None))
         }))
@@ -51,9 +50,9 @@ impl Future for InProcessCall {
 
 impl Drop for InProcessCall {
     fn drop(&mut self) {
-        if !self.is_answered {
+        if !self.is_complete {
             self.cancelled.set();
-            self.watch.look();
+            self.canceller.wake();
         }
     }
 }
@@ -67,8 +66,10 @@ impl NodeService {
             && node_state.loaded_models.find(model, version).is_ok_and(|model| model.queue.has_idle_session())
     }
 
-    /// Takes an inference of this process. `None` where its answer does not depend on a run: the model does not serve here now,
-    /// the node is leaving, or the request is longer than one may be. Then a call over the network tells its caller so.
+    /// Starts an in-process inference.
+    ///
+    /// Returns `None` if the model is not serving here, the node is draining, or the request may be too large. The
+    /// caller should then call over the network, which reports the reason.
     #[must_use]
     pub fn infer(
         &self,
@@ -78,12 +79,12 @@ impl NodeService {
     ) -> Option<InProcessCall> {
         let node_state = &self.node_state;
         let is_sendable = Limits::default().check_payload(payload.length()).is_ok()
-            && texts(params, context) <= TEXTS_BYTES_MAX;
+            && string_bytes(params, context) <= STRING_BYTES_MAX;
         if !is_sendable || node_state.is_draining() {
             return None;
         }
         let model = node_state.find(params).ok()?;
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let cancelled = Cancelled::default();
         let arrived = Instant::now();
         let call = ModelCall {
@@ -92,16 +93,16 @@ impl NodeService {
             context: context.clone(),
             payload: payload.clone(),
             arrived,
-            reply: Reply::Here(sender, cancelled.clone()),
+            reply: Reply::InProcess(sender, cancelled.clone()),
         };
-        let watch = Arc::clone(&node_state.watch);
+        let canceller = Arc::clone(&node_state.canceller);
         node_state.infer_by_rollout(&model, params.clone(), call);
-        Some(InProcessCall { answer, cancelled, watch, is_answered: false })
+        Some(InProcessCall { response, cancelled, canceller, is_complete: false })
     }
 }
 
-/// Bytes of the texts of a request. Its numbers take at most four times as many as are allowed here.
-fn texts(params: &InferParams, context: &CallContext) -> usize {
+/// Returns the total length of a request's strings. Its numbers take at most four times [`STRING_BYTES_MAX`].
+fn string_bytes(params: &InferParams, context: &CallContext) -> usize {
     let of_parameter = |(name, value): (&String, &lineside_wire::Parameter)| {
         let text = if let lineside_wire::Parameter::Text(text) = value { text.len() } else { 0 };
         name.len() + text
@@ -121,11 +122,11 @@ mod tests {
     use lineside_wire::{Parameter, TensorHeader};
 
     use super::*;
-    use crate::reply::whole;
+    use crate::reply::contiguous;
 
     #[test]
     fn what_is_short_enough_for_this_process_is_short_enough_for_the_network() {
-        // As many of everything as there may be, with the longest numbers.
+        // The maximum count of everything, with the longest numbers.
         let name = |i: usize| format!("{i:028}");
         let shape = vec![u64::MAX; lineside_wire::RANK_MAX];
         let header = |i| TensorHeader {
@@ -144,7 +145,7 @@ mod tests {
             classification: Default::default(),
         };
         let context = CallContext::default();
-        assert!(texts(&params, &context) <= TEXTS_BYTES_MAX);
+        assert!(string_bytes(&params, &context) <= STRING_BYTES_MAX);
         let frame = lineside_wire::EncodedFrame::request(
             lineside_wire::RequestId(u64::MAX),
             "infer",
@@ -160,9 +161,9 @@ mod tests {
         let piece = Bytes::from(vec![7; 100]);
         let mut payload = PayloadBuilder::new();
         payload.push(piece.clone());
-        assert_eq!(whole(payload.clone()).as_ptr(), piece.as_ptr());
+        assert_eq!(contiguous(payload.clone()).as_ptr(), piece.as_ptr());
         payload.push(piece);
-        assert_eq!(whole(payload.clone()), payload.into_chunks().concat());
-        assert!(whole(PayloadBuilder::new()).is_empty());
+        assert_eq!(contiguous(payload.clone()), payload.into_chunks().concat());
+        assert!(contiguous(PayloadBuilder::new()).is_empty());
     }
 }

@@ -1,18 +1,18 @@
-//! Models that may end the process that runs them, each session in a process of its own.
+//! Crash isolation: runs each session of a suspect model in its own process.
 //!
-//! ONNX Runtime dies on some inputs, an integer division of the smallest number by -1 for one, and takes with it whatever
-//! runs beside it. No look at a model or an input finds that before, so it is found out:
+//! ONNX Runtime crashes on some inputs, such as an integer division of the minimum value by -1, and takes down
+//! everything else in the process. No check of the model or the input can predict that, so it is detected afterwards:
 //!
 //! ```text
-//!   every run is noted ──> the process dies ──> the next one suspects what ran ──> it runs isolated, on every node, for an hour
-//!   record                                      verdicts                    └─ an input ends its own process ──> for good
+//!   runs are recorded ──> crash ──> the next process suspects what ran ──> isolated on every node for an hour
+//!   record                          verdicts                               └─ crashes in isolation ──> permanently
 //! ```
 //!
-//! An isolated session is a process that loads the model as the node would, takes tensors over a socket and gives tensors back:
-//! the answers are the same, bit for bit. All else (queue, joining, tasks, state, limits) stays in the node, where the session
-//! behind a worker is exchanged while it serves. A model that nothing is held against costs two bytes written for each run.
+//! An isolated session is a child process that loads the model as the node would, and exchanges tensors over a socket.
+//! Its outputs are bit-identical. Everything else (queue, batching, tasks, state, limits) stays in the node, which
+//! swaps a worker's session while it serves. For an unsuspected model, the overhead is two one-byte writes per run.
 //!
-//! [`Isolation`] stands between the node and its [`Backend`], so nothing else knows where a model runs.
+//! [`Isolation`] wraps the node's [`Backend`], so no other code knows where a model runs.
 
 mod child;
 mod movable;
@@ -54,38 +54,38 @@ use self::{
     process::{Launch, ProcessSession},
     record::{Finding, FindingKind, Record, Slot},
     verdicts::{SUSPECT_FOR, Verdicts},
-    wire::{OpenedModel, Order},
+    wire::{OpenRequest, OpenedModel},
 };
 use crate::{statistics::now_ms, thread_guard::ThreadGuard};
 
-/// When a model is tried again that could not be opened where it belongs.
+/// Delay before retrying a failed move of a model between processes.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How processes for single models are started, and where their runs are recorded.
+/// How isolated processes are started, and where runs are recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsolationConfig {
     /// The program that runs [`isolated`]: usually this one.
     pub program: PathBuf,
-    /// Its arguments.
+    /// The program's arguments.
     pub arguments: Vec<OsString>,
-    /// The file that tells the next start what ran.
+    /// The file that records the runs in progress, for the next start after a crash.
     pub record: PathBuf,
 }
 
-/// An engine whose models run where it is safe.
+/// A backend that runs suspect models in isolated processes.
 pub(crate) struct Isolation {
-    me: Weak<Self>,
+    this: Weak<Self>,
     engine: Arc<dyn Backend>,
     config: IsolationConfig,
     library: PathBuf,
-    /// Where the processes of one version find the file that holds its weights in memory once.
+    /// The directory of the file through which the processes of one version share its weights in memory.
     cache: Option<PathBuf>,
-    /// `None` where the disk has no place for it.
+    /// `None` if the record file cannot be opened.
     record: Option<Arc<Record>>,
     state: Mutex<State>,
-    /// Has the thread look where models run.
+    /// Wakes the thread that moves models between processes.
     wake: Sender<()>,
-    /// Told when lists have something else to show.
+    /// Called when the isolation status in the model list changes.
     changed: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -104,7 +104,7 @@ struct Load {
 }
 
 impl Isolation {
-    /// Reads what the process before has left, and begins to look after where models run.
+    /// Reads the previous process's record, and starts the thread that moves models between processes.
     pub(crate) fn start(
         config: IsolationConfig,
         engine: Arc<dyn Backend>,
@@ -121,76 +121,79 @@ impl Isolation {
             }
         };
         let mut verdicts = Verdicts::default();
-        findings.iter().for_each(|finding| take(&mut verdicts, finding));
-        // One is enough: the thread looks at everything.
+        findings.iter().for_each(|finding| apply_finding(&mut verdicts, finding));
+        // Wake-ups coalesce: the thread checks all models.
         let (wake, woken) = bounded(1);
         let state = Mutex::new(State { verdicts, loads: Vec::new() });
-        let isolation = Arc::new_cyclic(|me| {
-            let me = Weak::clone(me);
-            Self { me, engine, config, library, cache, record, state, wake, changed }
+        let isolation = Arc::new_cyclic(|this| {
+            let this = Weak::clone(this);
+            Self { this, engine, config, library, cache, record, state, wake, changed }
         });
         let of = Arc::downgrade(&isolation);
         let run = move || {
-            follow(&of, &woken);
+            reconcile_loop(&of, &woken);
             drop(alive);
         };
         thread::Builder::new().name("lineside-isolation".to_owned()).stack_size(STACK_BYTES).spawn(run)?;
         Ok(isolation)
     }
 
-    /// Takes what the other nodes say now of models, by the hashes of their files.
-    pub(crate) fn hear(&self, words: &[(String, WireIsolation)]) {
-        let killers = self.state().verdicts.hear(words, Instant::now());
+    /// Applies the other nodes' current isolation reports, keyed by model hash.
+    pub(crate) fn apply_reports(&self, reports: &[(String, WireIsolation)]) {
+        let killers = self.state().verdicts.apply_reports(reports, Instant::now());
         for sha256 in &killers {
-            let told = self.of(sha256).and_then(|told| told.killed_by).unwrap_or_default();
-            self.keep(sha256, Path::new(""), told);
+            let exit_reason = self.of(sha256).and_then(|status| status.killed_by).unwrap_or_default();
+            self.persist(sha256, Path::new(""), exit_reason);
         }
         if !killers.is_empty() {
             (self.changed)();
         }
-        self.look();
+        self.wake();
     }
 
-    /// Says of a version that serves why it is isolated, if it is.
+    /// Adds the isolation status to a ready version's `info`, if it is isolated.
     pub(crate) fn describe(&self, info: &mut ModelInfo) {
         let engine = info.engine.as_deref_mut().filter(|_| info.state == ModelState::Ready);
-        let Some((engine, told)) =
-            engine.and_then(|engine| self.of(&engine.sha256).map(|told| (engine, told)))
+        let Some((engine, status)) =
+            engine.and_then(|engine| self.of(&engine.sha256).map(|status| (engine, status)))
         else {
             return;
         };
-        let words = words(&told);
-        // In the reason, too: members of older releases follow and show that.
-        info.reason =
-            Some(info.reason.take().map_or_else(|| words.clone(), |reason| format!("{words}; {reason}")));
-        engine.isolation = Some(told);
+        let description = isolation_reason(&status);
+        // Also in `reason`, which members of older releases track and display.
+        info.reason = Some(
+            info.reason
+                .take()
+                .map_or_else(|| description.clone(), |reason| format!("{description}; {reason}")),
+        );
+        engine.isolation = Some(status);
     }
 
     fn of(&self, sha256: &str) -> Option<WireIsolation> {
         self.state().verdicts.of(sha256, Instant::now())
     }
 
-    /// An input has ended the process of this model.
+    /// Records that an input crashed a model's isolated process.
     fn killed(&self, sha256: &str, model: &Path, end: &str) {
         if self.state().verdicts.convict(sha256, end) {
-            self.keep(sha256, model, end.to_owned());
+            self.persist(sha256, model, end.to_owned());
             (self.changed)();
         }
     }
 
-    fn keep(&self, sha256: &str, model: &Path, end: String) {
+    fn persist(&self, sha256: &str, model: &Path, end: String) {
         let finding = Finding {
             sha256: sha256.to_owned(),
             file: model.display().to_string(),
-            what: FindingKind::Killer { end },
+            kind: FindingKind::Killer { end },
         };
-        if let Some(Err(error)) = self.record.as_ref().map(|record| record.keep(&finding)) {
+        if let Some(Err(error)) = self.record.as_ref().map(|record| record.persist(&finding)) {
             warn!(%error, "the next start will not know that this model is isolated");
         }
     }
 
-    fn look(&self) {
-        // Full, a look is due in any case.
+    fn wake(&self) {
+        // If the channel is full, a wake-up is already pending.
         let _ = self.wake.try_send(());
     }
 
@@ -198,15 +201,16 @@ impl Isolation {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves what runs in the wrong place; gives when to look again.
-    fn settle(&self) -> Option<Instant> {
+    /// Moves models into or out of isolation as the verdicts require, and returns when to check again.
+    fn reconcile(&self) -> Option<Instant> {
         let now = Instant::now();
         let (moves, next) = {
             let State { verdicts, loads } = &mut *self.state();
             loads.retain(|load| load.sessions.iter().any(|session| session.strong_count() > 0));
-            let belongs = |load: &Load| verdicts.of(&load.options.sha256, now).is_some();
-            let is_wrong = |load: &&Arc<Load>| load.is_isolated.load(Ordering::Relaxed) != belongs(load);
-            let moves: Vec<_> = loads.iter().filter(is_wrong).cloned().collect();
+            let needs_isolation = |load: &Load| verdicts.of(&load.options.sha256, now).is_some();
+            let is_misplaced =
+                |load: &&Arc<Load>| load.is_isolated.load(Ordering::Relaxed) != needs_isolation(load);
+            let moves: Vec<_> = loads.iter().filter(is_misplaced).cloned().collect();
             (moves, verdicts.next_end(now))
         };
         let mut retry = None;
@@ -233,7 +237,7 @@ impl Isolation {
         let opened = self.open_at(isolate, &load.model, &load.options)?;
         load.options.confirm(begun.as_ref())?;
         for (session, next) in load.sessions.iter().zip(opened.sessions) {
-            // Some are gone: replaced after a panic, or a wide one that the model does not gain from.
+            // A session may have been dropped: it was replaced after a panic, or was a wide session without benefit.
             if let Some(session) = session.upgrade() {
                 session.replace(next);
             }
@@ -258,7 +262,7 @@ impl Isolation {
     }
 
     fn open_isolated(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
-        let of = Weak::clone(&self.me);
+        let of = Weak::clone(&self.this);
         let of_model = model.to_owned();
         let sha256 = options.sha256.clone();
         let killed = move |end: &str| {
@@ -267,24 +271,24 @@ impl Isolation {
             }
         };
         let IsolationConfig { program, arguments, .. } = self.config.clone();
-        let order = Order::new(&self.library, model, options, self.cache.as_deref());
+        let request = OpenRequest::new(&self.library, model, options, self.cache.as_deref());
         let options = Options { cache: self.cache.clone(), ..options.clone() };
-        let launch = |order| {
+        let launch = |request| {
             let (program, arguments) = (program.clone(), arguments.clone());
             Arc::new(Launch {
                 program,
                 arguments,
-                order,
+                request,
                 options: options.clone(),
                 killed: Box::new(killed.clone()),
             })
         };
-        let narrow = launch(order.clone());
+        let narrow = launch(request.clone());
         let start = |launch: &Arc<Launch>| {
             ProcessSession::start(Arc::clone(launch))
                 .map_err(|error| OpenError::Isolated(format!("cannot start an isolated process: {error}")))
         };
-        // The first makes the file that all of them map; the others load it at once.
+        // The first process creates the file that all of them map. The others then load concurrently.
         let mut first = start(&narrow)?;
         let OpenedModel { provider, precision, warnings, .. } =
             first.opened().map_err(OpenError::Isolated)?;
@@ -293,7 +297,7 @@ impl Isolation {
         let wide = options
             .wide_threads
             .filter(|_| shares_cores(&provider, &options.execution))
-            .map(|threads| launch(Order { threads, ..order }));
+            .map(|threads| launch(OpenRequest { threads, ..request }));
         let others: Vec<_> = (1..count).map(|_| &narrow).chain(&wide).map(start).collect::<Result<_, _>>()?;
         for mut session in others {
             session.opened().map_err(OpenError::Isolated)?;
@@ -333,8 +337,8 @@ impl Backend for Isolation {
             sessions: exchanges,
         };
         self.state().loads.push(Arc::new(load));
-        // What is known of it may have changed meanwhile.
-        self.look();
+        // The verdict may have changed while the model was being opened.
+        self.wake();
         Ok(OpenedSessions { sessions, ..opened })
     }
 
@@ -351,7 +355,7 @@ impl Backend for Isolation {
     }
 }
 
-/// A session in the node's process, whose runs the next process will know of.
+/// A session in the node's process, whose runs are recorded in case of a crash.
 struct RecordedSession {
     session: Box<dyn Session>,
     slot: Slot,
@@ -378,11 +382,11 @@ impl Session for RecordedSession {
     }
 }
 
-/// Looks where models run, whenever something has changed, until the node ends.
-fn follow(isolation: &Weak<Isolation>, woken: &Receiver<()>) {
+/// Reconciles after every change, until the node shuts down.
+fn reconcile_loop(isolation: &Weak<Isolation>, woken: &Receiver<()>) {
     loop {
-        // Not held while it waits.
-        let Some(next) = isolation.upgrade().map(|isolation| isolation.settle()) else { return };
+        // The strong reference is not held while waiting.
+        let Some(next) = isolation.upgrade().map(|isolation| isolation.reconcile()) else { return };
         let woken = match next {
             Some(next) => woken.recv_deadline(next.into_std()),
             None => woken.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -393,10 +397,10 @@ fn follow(isolation: &Weak<Isolation>, woken: &Receiver<()>) {
     }
 }
 
-/// Takes what the process before has left.
-fn take(verdicts: &mut Verdicts, finding: &Finding) {
-    let Finding { sha256, file, what } = finding;
-    match what {
+/// Applies a finding from the previous process's record.
+fn apply_finding(verdicts: &mut Verdicts, finding: &Finding) {
+    let Finding { sha256, file, kind } = finding;
+    match kind {
         FindingKind::Suspect { since_ms, is_new } => {
             if *is_new {
                 warn!(
@@ -413,25 +417,24 @@ fn take(verdicts: &mut Verdicts, finding: &Finding) {
     }
 }
 
-/// For whoever looks at the list of models.
-fn words(told: &WireIsolation) -> String {
-    match &told.killed_by {
+/// Formats the reason for an isolation, for the model list.
+fn isolation_reason(status: &WireIsolation) -> String {
+    match &status.killed_by {
         Some(end) => format!(
             "an input crashed its process ({end}): it runs in a process of its own, which is restarted each \
              time"
         ),
         None => {
-            let whose = if told.is_hearsay { "another" } else { "this" };
+            let whose = if status.is_hearsay { "another" } else { "this" };
             format!("it ran when {whose} node's process died: it runs in a process of its own for an hour")
         }
     }
 }
 
-/// The process of an isolated session: serves the node that has started it with a socket as its standard input, and ends with
-/// that.
+/// The entry point of an isolated process. Serves the parent node over the socket on standard input, until that closes.
 ///
 /// # Errors
-/// Its standard input is no socket of a node.
+/// Standard input is not a socket to a node.
 pub fn isolated() -> io::Result<()> {
     child::serve(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
 }

@@ -1,18 +1,18 @@
 //! The node: serves the models of a repository to its peers.
 //!
 //! ```text
-//!   infer ──> service ──> task ────> queue ──> scheduler, batcher ──> worker ──> task ───> backend ─> response
-//!             decodes     fits the   a permit  order and              a thread   tensors   ONNX
-//!                         model?     or "busy" batches                a session  of it     Runtime
+//!   infer ──> service ──> task ─────> queue ───> scheduler, batcher ──> worker ───> task ───> backend ─> response
+//!             decodes     validates   a permit   ordering and           one per     builds    ONNX
+//!                                     or "busy"  batching               session     tensors   Runtime
 //!
-//!   start, models.load, models.unload,  ──> loader ──> repository, reload (plan) ──> opening ──> loaded_models: what
-//!   a changed file, a call that waits       a thread   what lies there, what now     backend     serves, what not, why
+//!   start, models.load, models.unload,  ──> loader ──> repository, reload (plan) ──> opening ──> loaded_models
+//!   a changed file, a parked call           a thread   scan and reconcile            backend     state per version
 //! ```
 //!
-//! Everything up to admission to the queue happens on the network's thread and takes microseconds; the run and its
-//! response belong to the worker. Each version of a model has a fixed number of sessions, each session its own thread,
-//! which yields to the network's threads, so that a node that computes on every core still answers. A long request
-//! borrows the cores that are idle (`elastic`). The workers of a `pipeline` have no session: they queue its steps.
+//! Everything up to admission happens on the network thread and takes microseconds; a worker then runs the call and
+//! responds. Each model version has a fixed number of sessions, each with its own thread. These yield to the network
+//! threads, so that a node stays responsive while it computes on every core. A long request borrows idle cores
+//! (`elastic`). The workers of a `pipeline` have no session: they queue its steps.
 //!
 //! Algorithms:
 //!
@@ -25,11 +25,11 @@
 //! - **Line priority** (`queue`, `batcher`, `elastic`): a station's inspection passes the limits and leads its queue,
 //!   and other work pauses while it runs.
 //!
-//! Limits: a node's waiting calls ([`NodeConfig::queue_max`]), 60 seconds for a call without a deadline, 1,024
-//! versions that serve, 2 GiB of a model file, 256 tensors and 64 MiB a call each way, 16 waiting orders to load or
-//! unload, 256 calls that wait for a model to be loaded. Texts are UTF-8, as ONNX has them.
+//! Limits: [`NodeConfig::queue_max`] queued calls, 60 seconds for a call without a deadline, 1,024 serving versions, 2
+//! GiB per model file, 256 tensors and 64 MiB per call in each direction, 16 queued load or unload commands, and 256
+//! calls waiting for a model to load. Strings are UTF-8, as in ONNX.
 //!
-//! The crates of the node, each of which knows only those to its left:
+//! Each crate of the node depends only on those to its left:
 //!
 //! ```text
 //!   repository ◄──┬── runtime ◄──┬── tasks ───────┬◄── node
@@ -38,12 +38,16 @@
 //!                 └── pipeline ───────────────────┘
 //! ```
 //!
-//! **Invariants:** only `reload.rs` names `notify`. No other crate of the workspace names those below this one. A call that
-//! was accepted is answered, whatever the backend does: a panic in it costs the calls of one run and one session, which is
-//! opened anew. A model that does not load is listed with its reason and changes nothing for the others. No lock is on the
-//! path of a call, but for its session's, the look-up of a long run's time, a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
-//! loaded, in `rollout` while a new version proves itself,
-//! and at the `LineGate` while a part is inspected. This crate knows no gateway and no HTTP.
+//! **Invariants:**
+//!
+//! - Only `reload.rs` uses `notify`. No other crate of the workspace depends on the crates below this one.
+//! - Every accepted call gets a response. A backend panic costs the calls of one run and one session, which is
+//!   reopened.
+//! - A model that fails to load is listed with the reason, and does not affect other models.
+//! - A call takes no lock except for its session, to look up a long run's time or a stateful model's sequence, in
+//!   `pending_loads` for an unloaded model, in `rollout` during a canary, and at the `LineGate` while a part is
+//!   inspected.
+//! - This crate depends on neither the gateway nor HTTP.
 //!
 //! ```no_run
 //! # use std::{num::NonZeroUsize, time::Duration};
@@ -142,7 +146,7 @@ pub use statistics::ModelUsage;
 /// Finds the files of the version at `path`: see [`LocalVersion::find`].
 ///
 /// # Errors
-/// There is no model; the text says what is wrong.
+/// Returns the reason if `path` holds no model.
 pub fn local_version(path: &Path) -> Result<LocalVersion, String> {
     LocalVersion::find(path, schema())
 }
@@ -150,7 +154,7 @@ pub fn local_version(path: &Path) -> Result<LocalVersion, String> {
 /// Checks the files of a pushed version: see [`RepositoryVersion::check`].
 ///
 /// # Errors
-/// No node could load it; the text says why.
+/// Returns the reason if no node could load the version.
 pub fn check_version(
     repository: &Path,
     name: lineside_wire::ModelName,

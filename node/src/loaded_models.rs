@@ -1,6 +1,6 @@
 //! The versions that this node knows, and which of them serve.
 //!
-//! Readers take a snapshot without a lock; every change makes a new one and is told to who watches.
+//! Readers take a snapshot without a lock; every change publishes a new one and notifies subscribers.
 
 use std::{
     collections::BTreeMap,
@@ -25,29 +25,29 @@ use crate::model::Model;
 /// Longest reason in a list, in characters.
 const REASON_CHARS_MAX: usize = 500;
 
-/// When to ask again for a model that is being loaded.
+/// The retry delay for a model that is loading.
 const LOADING_RETRY_MS: u64 = 500;
 
 type Table = BTreeMap<ModelName, BTreeMap<ModelVersion, Entry>>;
 
-/// Of each model whose repository holds versions that do not serve: which, and which do, for a person.
+/// For each model, the versions in the repository that its policy does not select, and a description of that policy.
 pub(crate) type IdleVersions = BTreeMap<ModelName, (Vec<ModelVersion>, String)>;
 
 /// Cheap to clone: every change makes a new table.
 #[derive(Clone)]
 struct Entry {
     info: Arc<ModelInfo>,
-    /// Present while it serves.
+    /// `Some` while the version serves.
     model: Option<Arc<Model>>,
 }
 
-/// Every model version of the repository, with the model where it serves.
+/// The listed model versions, with the loaded model of each that serves.
 pub(crate) struct LoadedModels {
     table: ArcSwap<Table>,
     refused: ArcSwap<Vec<RejectedEntry>>,
     gone: ArcSwapOption<String>,
     idle_versions: ArcSwap<IdleVersions>,
-    /// The version that serves where none is named, while a newer one proves itself.
+    /// The default version of each model that has a rollout in progress.
     preferred: ArcSwap<BTreeMap<ModelName, ModelVersion>>,
     /// The versions that serve only because a step pins them. None of them is ever the default.
     pin_only: ArcSwap<BTreeMap<ModelName, Vec<ModelVersion>>>,
@@ -76,7 +76,7 @@ impl LoadedModels {
         }
     }
 
-    /// The version that serves a call; without one named, the highest that is ready.
+    /// Returns the model that serves a call. Without `version`, that is the default version.
     pub(crate) fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<Arc<Model>, Fault> {
         let table = self.table.load();
         let versions = table.get(name).ok_or_else(|| self.unknown(name, &table))?;
@@ -84,18 +84,22 @@ impl LoadedModels {
             Some(version) => {
                 versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))?
             }
-            None => self.usual(name, versions).ok_or_else(|| no_default(name))?,
+            None => self.default_entry(name, versions).ok_or_else(|| no_default(name))?,
         };
         entry.model.clone().ok_or_else(|| unavailable(&entry.info))
     }
 
-    /// The version that serves where none is named.
-    fn usual<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
+    /// Returns the entry for calls that name no version.
+    fn default_entry<'a>(
+        &self,
+        name: &ModelName,
+        versions: &'a BTreeMap<ModelVersion, Entry>,
+    ) -> Option<&'a Entry> {
         let preferred = self.preferred.load().get(name).and_then(|version| versions.get(version));
         preferred.filter(|entry| entry.model.is_some()).or_else(|| self.latest(name, versions))
     }
 
-    /// The highest version that is ready, else the highest that a call makes ready, else the highest.
+    /// Returns the highest ready version, else the highest that loads on demand, else the highest.
     fn latest<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
         let pin_only = self.pin_only.load();
         let pin_only = pin_only.get(name).map_or(&[][..], Vec::as_slice);
@@ -118,7 +122,7 @@ impl LoadedModels {
         self.pin_only.store(Arc::new(all));
     }
 
-    /// Says which version serves where none is named; `None` is the latest.
+    /// Sets a model's default version; `None` means the latest.
     pub(crate) fn prefer(&self, name: &ModelName, version: Option<ModelVersion>) {
         self.preferred.rcu(|all| {
             let mut all = BTreeMap::clone(all);
@@ -145,7 +149,7 @@ impl LoadedModels {
         self.serving().iter().filter_map(described).collect()
     }
 
-    /// One version; without one named, the one that would serve.
+    /// Describes one version, or the default version if `version` is `None`.
     pub(crate) fn get(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<ModelInfo, Fault> {
         let table = self.table.load();
         let versions = table.get(name).ok_or_else(|| self.unknown(name, &table))?;
@@ -153,13 +157,12 @@ impl LoadedModels {
             Some(version) => {
                 versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))
             }
-            None => self.usual(name, versions).ok_or_else(|| no_default(name)),
+            None => self.default_entry(name, versions).ok_or_else(|| no_default(name)),
         }
         .map(|entry| ModelInfo::clone(&entry.info))
     }
 
-    /// All versions, by name and number; among them what lies in the repository and is none, so that it is seen wherever
-    /// models are.
+    /// Lists all versions by name and number. Includes rejected repository entries, so that they show in every listing.
     pub(crate) fn all(&self) -> Vec<ModelInfo> {
         let mut all = self.versions();
         for refused in self.refused.load().iter().filter(|_| !self.is_closed()) {
@@ -192,7 +195,7 @@ impl LoadedModels {
         !is_listed && table.values().map(BTreeMap::len).sum::<usize>() >= MODELS_MAX
     }
 
-    /// What the versions that serve have done; of this model and version, where they are named.
+    /// Returns the statistics of the serving versions, optionally filtered by model and version.
     pub(crate) fn statistics(&self, of: &StatisticsParams) -> Result<Vec<ModelStatistics>, Fault> {
         let table = self.table.load();
         if let Some(name) = &of.model {
@@ -202,14 +205,14 @@ impl LoadedModels {
             }
         }
         let models = table.values().flat_map(BTreeMap::values).filter_map(|entry| entry.model.as_ref());
-        let asked = |model: &&Arc<Model>| {
+        let is_selected = |model: &&Arc<Model>| {
             of.model.as_ref().is_none_or(|name| *name == model.id.name)
                 && of.version.is_none_or(|version| version == model.id.version)
         };
-        Ok(models.filter(asked).map(|model| model.counters.read(&model.id)).collect())
+        Ok(models.filter(is_selected).map(|model| model.counters.read(&model.id)).collect())
     }
 
-    /// What the repository holds that is no model.
+    /// Returns the repository entries that are not models.
     pub(crate) fn refused(&self) -> Vec<RejectedEntry> {
         Vec::clone(&self.refused.load())
     }
@@ -225,20 +228,20 @@ impl LoadedModels {
 
     pub(crate) fn set_refused(&self, refused: Vec<RejectedEntry>) {
         self.refused.store(Arc::new(refused));
-        self.tell();
+        self.notify();
     }
 
-    /// Whether everything that was found at the start is loaded or has a reason why not.
+    /// Returns whether every model found at startup has loaded or failed.
     pub(crate) fn is_scanned(&self) -> bool {
         self.scanned.load(Ordering::Acquire)
     }
 
     pub(crate) fn set_scanned(&self) {
         self.scanned.store(true, Ordering::Release);
-        self.tell();
+        self.notify();
     }
 
-    /// Takes every version out of service for good; what they have, they finish.
+    /// Takes every version out of service permanently. Accepted calls still finish.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.table.store(Arc::default());
@@ -253,8 +256,8 @@ impl LoadedModels {
         self.changed.subscribe()
     }
 
-    /// The version serves now, and those that it takes over from are gone from the list, in one change: at no moment
-    /// does none of them serve. They finish what they have.
+    /// Puts `model` into service and removes the versions in `retire` atomically, so that one of them always serves.
+    /// Retired versions finish their accepted calls.
     pub(crate) fn serve(&self, model: Arc<Model>, slots: u32, retire: &[ModelVersion]) {
         let Signature { inputs, outputs } = Signature::clone(&model.signature);
         let VersionId { name, version } = model.id.clone();
@@ -284,10 +287,10 @@ impl LoadedModels {
             }
             table
         });
-        self.tell();
+        self.notify();
     }
 
-    /// Says something of a version that goes on serving.
+    /// Sets or clears the note on a version that keeps serving.
     pub(crate) fn note(&self, id: &VersionId, note: Option<&str>) {
         let table = self.table.load();
         let Some(entry) = table.get(&id.name).and_then(|versions| versions.get(&id.version)) else { return };
@@ -298,12 +301,11 @@ impl LoadedModels {
         }
     }
 
-    /// The versions that the repository holds and that do not serve, by model.
     pub(crate) fn set_idle_versions(&self, idle_versions: IdleVersions) {
         self.idle_versions.store(Arc::new(idle_versions));
     }
 
-    /// The files of what serves, or would at a request.
+    /// Returns the files of the versions that serve or load on demand.
     pub(crate) fn version_files(&self) -> Vec<Arc<VersionFiles>> {
         self.version_files.load().values().flatten().cloned().collect()
     }
@@ -315,7 +317,7 @@ impl LoadedModels {
     pub(crate) fn set_repository_versions(&self, versions: Vec<RepositoryVersion>) {
         if self.repository_versions.load().as_deref() != Some(&versions) {
             self.repository_versions.store(Some(Arc::new(versions)));
-            self.tell();
+            self.notify();
         }
     }
 
@@ -334,22 +336,22 @@ impl LoadedModels {
             }
             all
         });
-        self.tell();
+        self.notify();
     }
 
-    /// Takes back those of one version.
+    /// Stops advertising the files of one version.
     pub(crate) fn withdraw_files(&self, id: &VersionId) {
         let all = self.version_files.load();
         let files = all.get(&id.name).into_iter().flatten().filter(|files| files.version != id.version);
         self.set_version_files(&id.name, &files.cloned().collect::<Vec<_>>());
     }
 
-    /// The version that would serve a call, if a call makes the node load it.
+    /// Returns the version that a call would load on demand, if any.
     pub(crate) fn on_demand(&self, name: &ModelName, version: Option<ModelVersion>) -> Option<VersionId> {
         self.version_if(name, version, |entry| entry.model.is_none() && is_on_demand(&entry.info))
     }
 
-    /// The same, or the version that already serves: its load can end between [`Self::find`] and this lookup.
+    /// Like [`Self::on_demand`], but also matches a serving version, whose load may have finished since [`Self::find`].
     pub(crate) fn on_demand_or_serving(
         &self,
         name: &ModelName,
@@ -373,18 +375,18 @@ impl LoadedModels {
         accepts(entry).then(|| VersionId { name: entry.info.name.clone(), version: entry.info.version })
     }
 
-    /// The version does not serve, or not any more; gives what served until now.
-    pub(crate) fn set_aside(
+    /// Lists a version as not serving, and returns the model that served before, if any.
+    pub(crate) fn set_inactive(
         &self,
         id: &VersionId,
         state: ModelState,
         reason: Option<&str>,
     ) -> Option<Arc<Model>> {
-        self.set_away(id, state, reason, false)
+        self.set_inactive_with(id, state, reason, false)
     }
 
-    /// The same, and whether a call makes the node load it. What was known of it is told on.
-    pub(crate) fn set_away(
+    /// Like [`Self::set_inactive`], but also sets whether the version loads on demand. Its known metadata stays listed.
+    pub(crate) fn set_inactive_with(
         &self,
         id: &VersionId,
         state: ModelState,
@@ -418,19 +420,19 @@ impl LoadedModels {
         self.put(id, &Entry { info: Arc::new(info), model: None }, &[])
     }
 
-    /// A session of this load is lost: the version is out of service, unless it was loaded again meanwhile. A node that
-    /// served on with fewer slots than it tells would be given more than it can do.
+    /// Takes a version out of service after it has lost a session, unless it was reloaded meanwhile. A node with fewer
+    /// slots than it advertises would be overloaded.
     pub(crate) fn lose(&self, id: &VersionId, serial: u64, reason: &str) {
         let serves = self.find(&id.name, Some(id.version));
         if serves.is_ok_and(|model| model.serial == serial) {
-            self.set_aside(id, ModelState::Unavailable, Some(reason));
+            self.set_inactive(id, ModelState::Unavailable, Some(reason));
         }
     }
 
-    /// Puts the entry in its place, takes those off the list, and gives what served there.
+    /// Inserts `entry`, removes the versions in `retire`, and returns the model that the entry replaces.
     fn put(&self, id: &VersionId, entry: &Entry, retire: &[ModelVersion]) -> Option<Arc<Model>> {
         let before = self.table.rcu(|table| {
-            // Looked at here, where a table that was closed meanwhile is seen: nothing is put on it any more.
+            // Checked inside the update, so that nothing is added after a concurrent close.
             if self.is_closed() {
                 return Table::new();
             }
@@ -440,12 +442,12 @@ impl LoadedModels {
             versions.insert(id.version, entry.clone());
             table
         });
-        self.tell();
+        self.notify();
         before.get(&id.name).and_then(|versions| versions.get(&id.version)?.model.clone())
     }
 
-    /// Tells who watches that there is something else to be read.
-    pub(crate) fn tell(&self) {
+    /// Notifies subscribers of a change.
+    pub(crate) fn notify(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -497,7 +499,7 @@ fn unknown(name: &ModelName, table: &Table) -> Fault {
     Fault::new(FaultCode::ModelNotFound, text)
 }
 
-/// What is no model, as a model is listed that does not serve.
+/// Describes a rejected repository entry as an unavailable model.
 fn no_model(name: ModelName, reason: &str) -> ModelInfo {
     ModelInfo {
         name,
@@ -536,10 +538,10 @@ mod tests {
         let loaded_models = LoadedModels::new();
         let weld = id("weld", 3);
         assert!(loaded_models.find(&weld.name, None).err().unwrap().message.contains("repository is empty"));
-        loaded_models.set_aside(&weld, ModelState::Loading, None);
+        loaded_models.set_inactive(&weld, ModelState::Loading, None);
         let loading = loaded_models.find(&weld.name, None).err().unwrap();
         assert_eq!((loading.code, loading.retry_after_ms), (FaultCode::ModelUnavailable, Some(500)));
-        loaded_models.set_aside(&weld, ModelState::Unavailable, Some("not an ONNX model"));
+        loaded_models.set_inactive(&weld, ModelState::Unavailable, Some("not an ONNX model"));
         let broken = loaded_models.find(&weld.name, Some(weld.version)).err().unwrap();
         assert!(broken.message.contains("weld version 3 is UNAVAILABLE on this node: not an ONNX model"));
         let other = loaded_models.find(&weld.name, Some(ModelVersion(4))).err().unwrap();
@@ -550,18 +552,18 @@ mod tests {
     #[test]
     fn a_version_that_rests_is_told_from_one_that_is_not_there() {
         let loaded_models = LoadedModels::new();
-        loaded_models.set_aside(&id("weld", 3), ModelState::Loading, None);
+        loaded_models.set_inactive(&id("weld", 3), ModelState::Loading, None);
         let idle_versions = (vec![ModelVersion(1)], "the latest version".to_owned());
         loaded_models.set_idle_versions(BTreeMap::from([("weld".parse().unwrap(), idle_versions)]));
-        let told = |version| {
+        let message = |version| {
             loaded_models.find(&id("weld", 1).name, Some(ModelVersion(version))).err().unwrap().message
         };
         assert!(
-            told(1).contains("selects the latest version") && told(1).contains("currently 3"),
+            message(1).contains("selects the latest version") && message(1).contains("currently 3"),
             "{}",
-            told(1)
+            message(1)
         );
-        assert!(told(2).contains("has no version 2"), "{}", told(2));
+        assert!(message(2).contains("has no version 2"), "{}", message(2));
         loaded_models.forget(&id("weld", 3).name, &[ModelVersion(3)]);
         assert!(loaded_models.all().is_empty());
     }
@@ -570,16 +572,26 @@ mod tests {
     fn a_version_that_comes_with_a_call_is_found_before_a_broken_one() {
         let loaded_models = LoadedModels::new();
         let weld = id("weld", 1);
-        loaded_models.set_aside(&id("weld", 2), ModelState::Unavailable, Some("broken"));
+        loaded_models.set_inactive(&id("weld", 2), ModelState::Unavailable, Some("broken"));
         assert_eq!(loaded_models.on_demand(&weld.name, None), None);
-        loaded_models.set_away(&weld, ModelState::Unavailable, Some("loads at the first request"), true);
+        loaded_models.set_inactive_with(
+            &weld,
+            ModelState::Unavailable,
+            Some("loads at the first request"),
+            true,
+        );
         let changes = *loaded_models.changed().borrow();
-        loaded_models.set_away(&weld, ModelState::Unavailable, Some("loads at the first request"), true);
+        loaded_models.set_inactive_with(
+            &weld,
+            ModelState::Unavailable,
+            Some("loads at the first request"),
+            true,
+        );
         assert_eq!(*loaded_models.changed().borrow(), changes, "no news");
         assert_eq!(loaded_models.on_demand(&weld.name, None), Some(weld.clone()));
         assert_eq!(loaded_models.on_demand(&weld.name, Some(ModelVersion(2))), None);
         assert!(loaded_models.all()[0].engine.as_ref().unwrap().on_demand);
-        loaded_models.set_aside(&weld, ModelState::Unavailable, Some("unloaded"));
+        loaded_models.set_inactive(&weld, ModelState::Unavailable, Some("unloaded"));
         assert_eq!(loaded_models.on_demand(&weld.name, None), None);
     }
 
@@ -587,8 +599,8 @@ mod tests {
     fn every_change_is_told() {
         let loaded_models = LoadedModels::new();
         let changed = loaded_models.changed();
-        loaded_models.set_aside(&id("weld", 1), ModelState::Loading, None);
-        loaded_models.set_aside(&id("weld", 1), ModelState::Unavailable, Some("x"));
+        loaded_models.set_inactive(&id("weld", 1), ModelState::Loading, None);
+        loaded_models.set_inactive(&id("weld", 1), ModelState::Unavailable, Some("x"));
         loaded_models.set_scanned();
         assert_eq!(*changed.borrow(), 3);
     }

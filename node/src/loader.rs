@@ -1,7 +1,7 @@
-//! The thread that loads and unloads models: one thing after another, so that no two changes of a model can meet.
+//! The thread that loads and unloads models. It works sequentially, so that changes to a model cannot race.
 //!
-//! One after the other also at the start: each version serves as soon as it is loaded, and two trials at once would
-//! measure each other.
+//! Startup is sequential too: each version serves as soon as it is loaded, and concurrent validation runs would distort
+//! each other's measurements.
 
 mod listing;
 mod memory;
@@ -39,7 +39,7 @@ use crate::{
     opening::ModelOpener,
     pending_loads::PendingLoads,
     queue::Queue,
-    reload::{Changes, KnownVersion, LoadTrigger, ModelControl, Situation, Step},
+    reload::{Changes, KnownVersion, LoadTrigger, ModelControl, Planner, Step},
     rollout::Rollouts,
     statistics::now_ms,
     thread_guard::ThreadGuard,
@@ -49,27 +49,27 @@ use listing::ON_DEMAND;
 pub use orders::is_by_order;
 pub use validation::Capabilities;
 
-/// Orders that may wait; each can take as long as a model loads.
-pub(crate) const ORDERS_MAX: usize = 16;
+/// Maximum number of queued commands. Each can take as long as a model load.
+pub(crate) const COMMANDS_MAX: usize = 16;
 
-/// Most steps for one model: every version is loaded or retired once, and what failed is not tried again.
+/// Maximum steps per model: every version is loaded or retired once, and a failed load is not retried.
 const STEPS_MAX: usize = 2 * VERSIONS_MAX + 2;
 
-/// How often rollouts are looked at that nothing happens to.
-const ROLLOUTS_EVERY: Duration = Duration::from_secs(1);
+/// The polling interval for rollouts without events.
+const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Digits of a hash that are told in the log.
+/// The length of a hash in the log.
 const HASH_CHARS: usize = 12;
 
-/// Something for the loader to do, and who waits for it.
-pub(crate) enum Order {
-    /// Load, or load anew, what the repository has of a model.
+/// A command for the loader, with its reply channel.
+pub(crate) enum Command {
+    /// Load or reload a model from the repository.
     Load(ModelParams, Responder),
     /// Stop serving a model.
     Unload(ModelParams, Responder),
     /// Load a version that calls wait for.
     Demand(VersionId),
-    /// Load a version of another repository on trial.
+    /// Validate a version of another repository by loading it.
     Validate {
         repository: PathBuf,
         id: VersionId,
@@ -78,62 +78,62 @@ pub(crate) enum Order {
     },
 }
 
-/// What the loader has of the node.
-pub(crate) struct Parts {
+/// The node's components that the loader uses.
+pub(crate) struct LoaderContext {
     pub(crate) node: NodeId,
     pub(crate) opener: ModelOpener,
     pub(crate) loaded_models: Arc<LoadedModels>,
-    pub(crate) watch: Arc<Canceller>,
+    pub(crate) canceller: Arc<Canceller>,
     pub(crate) cores: Arc<Cores>,
     pub(crate) queue: Arc<Queue>,
     pub(crate) queue_max: NonZeroUsize,
-    pub(crate) orders: Receiver<Order>,
+    pub(crate) commands: Receiver<Command>,
     pub(crate) control: ModelControl,
-    /// Where calls wait for models; `None` where none is loaded on demand.
+    /// `None` unless models load on demand.
     pub(crate) pending_loads: Option<Arc<PendingLoads>>,
-    /// Memory that models may take that are loaded on demand.
+    /// The memory limit for on-demand loading, in bytes.
     pub(crate) memory_max: Option<u64>,
-    /// What the cluster adds to the repository, and that it has changed.
+    /// What the cluster adds to the repository. `cluster_changes` signals an update.
     pub(crate) cluster: Arc<ArcSwap<ClusterModels>>,
     pub(crate) cluster_changes: Receiver<()>,
-    /// New versions that prove themselves, and that one of them was decided on.
+    /// The node's rollouts. `rollout_changes` signals a decision.
     pub(crate) rollouts: Arc<Rollouts>,
     pub(crate) rollout_changes: Receiver<()>,
     pub(crate) load_check: Option<LoadCheck>,
-    /// Of the node, whose end waits for this thread and the workers.
+    /// Makes the node's shutdown wait for this thread and the workers.
     pub(crate) alive: ThreadGuard,
 }
 
 /// Owns every change of the loaded models.
 pub(crate) struct Loader {
-    parts: Parts,
-    /// What is known of each version that is, or was, there.
+    context: LoaderContext,
+    /// The state of each version that is or was in the repository.
     known: BTreeMap<ModelName, BTreeMap<ModelVersion, KnownVersion<Stamps>>>,
-    /// What lay in the repository at the last look.
-    seen: Scan,
-    /// What the cluster added to it then.
+    /// The last scan of the repository.
+    last_scan: Scan,
+    /// What the cluster added to the last scan.
     cluster: Arc<ClusterModels>,
-    /// Why the repository could not be read at the last look.
+    /// Why the last scan failed.
     unreadable: Option<String>,
-    /// When what is loaded was loaded, in milliseconds since 1970.
+    /// The load time of each loaded version, in milliseconds since 1970.
     loaded_ms: BTreeMap<VersionId, u64>,
     loads: AtomicU64,
-    /// Versions that the load check has refused.
+    /// Versions that the load check has rejected.
     refused: BTreeSet<VersionId>,
-    /// What was listed before it was looked at, and when that was done last.
+    /// The models that are listed ahead of their first scan, last updated at `announced_at`.
     announced: BTreeSet<ModelName>,
     announced_at: Option<Instant>,
     pipelines: pipelines::Pipelines,
-    /// Tells of a version that has lost a session, which no pipeline may go on using.
+    /// Signals that a version has lost a session, so that pipelines stop using it.
     lost: (Sender<()>, Receiver<()>),
 }
 
 impl Loader {
-    pub(crate) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(context: LoaderContext) -> Self {
         Self {
-            parts,
+            context,
             known: BTreeMap::new(),
-            seen: Scan::default(),
+            last_scan: Scan::default(),
             cluster: Arc::default(),
             unreadable: None,
             loaded_ms: BTreeMap::new(),
@@ -146,48 +146,48 @@ impl Loader {
         }
     }
 
-    /// Loads what the repository holds, then carries out orders and follows its changes until the node is dropped.
+    /// Loads the repository, then executes commands and follows changes until the node is dropped.
     pub(crate) fn run(mut self) {
         // Before the first scan, so that nothing is missed in between.
-        let mut changes = Changes::of(&self.parts.opener.repository, &self.parts.control, Instant::now());
+        let mut changes = Changes::of(&self.context.opener.repository, &self.context.control, Instant::now());
         if let Err(panic) = guarded(|| self.load_all()) {
             error!(panic, "the first scan of the models ended early");
         }
-        self.parts.loaded_models.set_scanned();
-        let orders = self.parts.orders.clone();
-        let mut cluster_changes = self.parts.cluster_changes.clone();
-        let rollout_changes = self.parts.rollout_changes.clone();
+        self.context.loaded_models.set_scanned();
+        let commands = self.context.commands.clone();
+        let mut cluster_changes = self.context.cluster_changes.clone();
+        let rollout_changes = self.context.rollout_changes.clone();
         let lost = self.lost.1.clone();
         let check_repeats =
-            self.parts.load_check.as_ref().map_or_else(never, |check| check.repeats().clone());
+            self.context.load_check.as_ref().map_or_else(never, |check| check.repeats().clone());
         loop {
-            let notices = changes.notices().clone();
+            let events = changes.events().clone();
             let due = changes.due().map_or_else(never, |due| at(due.into_std()));
-            let is_any_running = self.parts.rollouts.is_any_running();
-            let rollouts_due = if is_any_running { after(ROLLOUTS_EVERY) } else { never() };
-            // An order's responder tells its caller, should this panic.
+            let is_any_running = self.context.rollouts.is_any_running();
+            let rollouts_due = if is_any_running { after(ROLLOUT_POLL_INTERVAL) } else { never() };
+            // If this panics, dropping the command's responder notifies its caller.
             let done = select! {
-                recv(orders) -> order => match order {
-                    Ok(order) => guarded(|| self.carry_out(order)),
+                recv(commands) -> command => match command {
+                    Ok(command) => guarded(|| self.execute(command)),
                     Err(_) => return,
                 },
-                recv(notices) -> notice => {
-                    changes.noticed(notice.is_ok(), Instant::now());
+                recv(events) -> event => {
+                    changes.record_event(event.is_ok(), Instant::now());
                     guarded(|| self.announce(Instant::now()))
                 }
                 recv(cluster_changes) -> change => {
-                    // The node is ending: `orders` says so, too.
+                    // The node is shutting down, and `commands` disconnects too.
                     if change.is_err() {
                         cluster_changes = never();
                     }
-                    guarded(|| self.take_cluster())
+                    guarded(|| self.apply_cluster())
                 }
-                // The sender is in the check, which is here.
+                // Never disconnects: the loader holds the load check, which owns the sender.
                 recv(check_repeats) -> _ => guarded(|| self.check_again()),
-                // The sender is in the rollouts, which are here.
+                // Never disconnects: the loader holds the rollouts, which own the sender.
                 recv(rollout_changes) -> _ => guarded(|| self.follow_rollouts()),
                 recv(rollouts_due) -> _ => guarded(|| self.follow_rollouts()),
-                recv(due) -> _ => guarded(|| self.look(&mut changes)),
+                recv(due) -> _ => guarded(|| self.rescan(&mut changes)),
                 recv(lost) -> _ => Ok(()),
             };
             if let Err(panic) = done.and(guarded(|| self.follow_steps())) {
@@ -201,18 +201,18 @@ impl Loader {
             Ok(scan) => scan,
             Err(reason) => return error!(reason, "no models"),
         };
-        self.recall_rollouts(&mut scan);
-        let asked = self.ask_for_the_first(&scan);
+        self.restore_rollouts(&mut scan);
+        let requested = self.request_initial_loads(&scan);
         let names = scan.names();
         let mut places = VERSIONS_MAX;
         for name in &names {
-            for version in self.situation(&scan.of(name), &scan, name).to_load().into_iter().take(places) {
+            for version in self.planner(&scan.of(name), &scan, name).to_load().into_iter().take(places) {
                 let id = VersionId { name: name.clone(), version };
-                self.parts.loaded_models.set_away(
+                self.context.loaded_models.set_inactive_with(
                     &id,
                     ModelState::Loading,
                     None,
-                    self.parts.pending_loads.is_some(),
+                    self.context.pending_loads.is_some(),
                 );
                 places -= 1;
             }
@@ -220,33 +220,34 @@ impl Loader {
         }
         self.list_idle_versions(&scan);
         for name in &names {
-            // One that a pipeline has loaded as its step is not loaded twice.
-            let is_open = self.known.get(name).is_some_and(|known| known.values().any(|known| known.asked));
-            match asked.get(name).filter(|_| is_open) {
-                Some(versions) => drop(self.load_asked(&mut scan, name, versions.clone())),
-                None => drop(self.settle(&mut scan, name)),
+            // A model that a pipeline has loaded as its step is not loaded twice.
+            let is_open =
+                self.known.get(name).is_some_and(|known| known.values().any(|known| known.requested));
+            match requested.get(name).filter(|_| is_open) {
+                Some(versions) => drop(self.load_requested(&mut scan, name, versions.clone())),
+                None => drop(self.reconcile(&mut scan, name)),
             }
         }
         self.list_idle_versions(&scan);
         self.discard_unused();
-        self.seen = scan;
+        self.last_scan = scan;
         self.follow_steps();
     }
 
-    /// Throws away what the cache has of models that are gone.
+    /// Deletes the cached files of removed models.
     fn discard_unused(&self) {
-        if let Some(cache) = &self.parts.opener.cache {
+        if let Some(cache) = &self.context.opener.cache {
             gguf::discard_unused(cache);
         }
     }
 
-    /// With explicit control, what is loaded at the start is what is named, or everything.
-    fn ask_for_the_first(&mut self, scan: &Scan) -> BTreeMap<ModelName, BTreeSet<ModelVersion>> {
-        let mut asked = BTreeMap::new();
-        let ModelControl::Explicit { load } = self.parts.control.clone() else { return asked };
+    /// Under explicit control, requests the initial loads: the configured models, or all.
+    fn request_initial_loads(&mut self, scan: &Scan) -> BTreeMap<ModelName, BTreeSet<ModelVersion>> {
+        let mut requested = BTreeMap::new();
+        let ModelControl::Explicit { load } = self.context.control.clone() else { return requested };
         let names = match load {
             Some(names) => names,
-            None if self.parts.pending_loads.is_some() => return asked,
+            None if self.context.pending_loads.is_some() => return requested,
             None => scan.names().into_iter().collect(),
         };
         for name in names {
@@ -255,24 +256,24 @@ impl Loader {
                 warn!(model = %name, "node.load names a model that the repository does not hold");
             }
             for version in &chosen {
-                self.known_of(&name, *version).asked = true;
+                self.known_of(&name, *version).requested = true;
             }
-            asked.insert(name, chosen);
+            requested.insert(name, chosen);
         }
-        asked
+        requested
     }
 
-    /// Looks at the repository: at the names in it, and at the files of what serves, is to serve or did not load.
+    /// Scans the repository: all names, and the files of the versions that serve, should serve or failed to load.
     fn scan(&mut self) -> Result<Scan, String> {
-        let repository = &self.parts.opener.repository;
+        let repository = &self.context.opener.repository;
         let known_names = self.known.keys().cloned().collect();
         let mut scan = repository::read(repository, &known_names, lineside_node_tasks::schema())
             .map_err(|error| format!("{} cannot be read: {error}", repository.display()))?;
-        self.parts.loaded_models.set_repository_versions(scan.repository_versions());
-        self.cluster = self.parts.cluster.load_full();
+        self.context.loaded_models.set_repository_versions(scan.repository_versions());
+        self.cluster = self.context.cluster.load_full();
         scan.add_cluster(&self.cluster);
         for known in self.known.values_mut().flat_map(BTreeMap::values_mut) {
-            known.crowded_out = false;
+            known.over_limit = false;
         }
         self.find_pins(&scan);
         for name in scan.names() {
@@ -280,94 +281,94 @@ impl Loader {
             scan.look_at(&name, known.copied());
             scan.look_at(&name, self.chosen(&scan, &name));
         }
-        if self.parts.loaded_models.refused() != scan.refused {
+        if self.context.loaded_models.refused() != scan.refused {
             for refused in &scan.refused {
                 warn!(path = %refused.path.display(), reason = refused.reason, "not loaded");
             }
-            self.parts.loaded_models.set_refused(scan.refused.clone());
+            self.context.loaded_models.set_refused(scan.refused.clone());
         }
         Ok(scan)
     }
 
-    /// Looks whether the repository has changed, and does what follows from it.
-    fn look(&mut self, changes: &mut Changes) {
+    /// Rescans the repository, and applies any changes.
+    fn rescan(&mut self, changes: &mut Changes) {
         let mut scan = match self.scan() {
             Ok(scan) => scan,
-            Err(reason) => return self.is_gone(reason, changes),
+            Err(reason) => return self.report_unavailable(reason, changes),
         };
-        if scan.is_empty && self.seen.place.device != scan.place.device {
-            return self.is_gone("another, empty file system is mounted there".to_owned(), changes);
+        if scan.is_empty && self.last_scan.place.device != scan.place.device {
+            return self
+                .report_unavailable("another, empty file system is mounted there".to_owned(), changes);
         }
         let was_gone = self.unreadable.take().is_some();
         if was_gone {
             info!("the model repository is available again");
-            self.parts.loaded_models.set_gone(None);
+            self.context.loaded_models.set_gone(None);
         }
-        if self.seen.place != scan.place || was_gone {
-            // At the start it may not have been there.
-            self.recall_rollouts(&mut scan);
-            self.seen = scan;
+        if self.last_scan.place != scan.place || was_gone {
+            // The repository may have been missing at startup.
+            self.restore_rollouts(&mut scan);
+            self.last_scan = scan;
             return changes.replaced(Instant::now());
         }
-        if changes.looked(!scan.is_as(&self.seen), Instant::now()) {
+        if changes.record_scan(!scan.is_as(&self.last_scan), Instant::now()) {
             let known = self.known.keys().cloned();
             let mut names: BTreeSet<_> = scan.names().into_iter().chain(known).collect();
             names.retain(|name| changes.may_load(scan.of(name).values()));
             for name in &names {
-                self.settle(&mut scan, name);
+                self.reconcile(&mut scan, name);
             }
             self.list_idle_versions(&scan);
             self.withdraw(&scan);
             self.discard_unused();
         }
-        self.seen = scan;
+        self.last_scan = scan;
     }
 
-    /// Does what follows from what the cluster adds to the repository now. Files that a person is about to put there wait for
-    /// their own look.
-    fn take_cluster(&mut self) {
+    /// Applies a change of the cluster's models. Local files that are still being copied wait for their own rescan.
+    fn apply_cluster(&mut self) {
         let before = Arc::clone(&self.cluster);
-        // The next look tells what is wrong with the repository.
+        // The next rescan reports the error.
         let Ok(mut scan) = self.scan() else { return };
-        // Another directory is at the path, or nothing is mounted there any more: the next look says what follows.
-        if self.seen.place != scan.place {
+        // The directory was replaced or unmounted. The next rescan handles that.
+        if self.last_scan.place != scan.place {
             return;
         }
         for name in &self.cluster.differing(&before) {
-            self.settle(&mut scan, name);
+            self.reconcile(&mut scan, name);
         }
         self.list_idle_versions(&scan);
-        self.seen = scan;
+        self.last_scan = scan;
     }
 
-    fn is_gone(&mut self, reason: String, changes: &mut Changes) {
-        changes.missed(Instant::now());
-        // Told once.
+    fn report_unavailable(&mut self, reason: String, changes: &mut Changes) {
+        changes.record_failed_scan(Instant::now());
+        // Log only once.
         if self.unreadable.as_ref() != Some(&reason) {
             warn!(reason, "the model repository is unavailable: loaded models keep serving");
-            self.parts.loaded_models.set_gone(Some(reason.clone()));
+            self.context.loaded_models.set_gone(Some(reason.clone()));
             self.unreadable = Some(reason);
         }
     }
 
-    /// Takes one step after another until a model is as it should be; gives what did not load, and why.
-    fn settle(&mut self, scan: &mut Scan, name: &ModelName) -> Vec<(ModelVersion, String)> {
+    /// Executes plan steps until a model reaches its desired state. Returns the failed loads with their reasons.
+    fn reconcile(&mut self, scan: &mut Scan, name: &ModelName) -> Vec<(ModelVersion, String)> {
         let mut failures = Vec::new();
         for _ in 0..STEPS_MAX {
-            if self.parts.loaded_models.is_closed() {
+            if self.context.loaded_models.is_closed() {
                 return failures;
             }
             self.mark_pin_only(scan, name);
-            let step = self.situation(&scan.of(name), scan, name).next();
+            let step = self.planner(&scan.of(name), scan, name).next();
             match step {
                 None => break,
                 Some(Step::Retire(versions)) => {
-                    self.parts.loaded_models.forget(name, &versions);
+                    self.context.loaded_models.forget(name, &versions);
                     self.retired(name, &versions);
                 }
                 Some(Step::Load { version, retire }) => {
                     let id = VersionId { name: name.clone(), version };
-                    // One that stands in for another is looked at for the first time.
+                    // The files of a fallback version have not been scanned yet.
                     scan.look_at(name, [version]);
                     if let Err(reason) = self.load(scan, &id, &retire) {
                         failures.push((version, reason));
@@ -382,9 +383,8 @@ impl Loader {
         failures
     }
 
-    /// Loads versions that somebody asked for, and where one does not load, the one that stands in for it. Gives what did
-    /// not load, and why.
-    fn load_asked(
+    /// Loads the requested versions, and a fallback for each that fails. Returns the failed loads with their reasons.
+    fn load_requested(
         &mut self,
         scan: &mut Scan,
         name: &ModelName,
@@ -394,69 +394,69 @@ impl Loader {
         let mut failures = Vec::new();
         while !next.is_empty() {
             for version in &next {
-                self.known_of(name, *version).asked = true;
+                self.known_of(name, *version).requested = true;
             }
             tried.append(&mut next);
             let before = failures.len();
-            failures.extend(self.settle(scan, name));
+            failures.extend(self.reconcile(scan, name));
             if before < failures.len() {
                 next = self.chosen(scan, name);
                 next.retain(|version| {
-                    !tried.contains(version) && self.parts.loaded_models.find(name, Some(*version)).is_err()
+                    !tried.contains(version) && self.context.loaded_models.find(name, Some(*version)).is_err()
                 });
             }
         }
         failures
     }
 
-    fn situation<'a>(
+    fn planner<'a>(
         &'a self,
-        there: &'a BTreeMap<ModelVersion, Stamps>,
+        present: &'a BTreeMap<ModelVersion, Stamps>,
         scan: &'a Scan,
         name: &ModelName,
-    ) -> Situation<'a, Stamps> {
+    ) -> Planner<'a, Stamps> {
         static NOTHING: BTreeMap<ModelVersion, KnownVersion<Stamps>> = BTreeMap::new();
-        let eager = match (&self.parts.control, &self.parts.pending_loads) {
-            (ModelControl::Explicit { .. }, _) => LoadTrigger::Asked,
+        let trigger = match (&self.context.control, &self.context.pending_loads) {
+            (ModelControl::Explicit { .. }, _) => LoadTrigger::Requested,
             (ModelControl::Watch { .. } | ModelControl::Poll { .. }, Some(_)) => LoadTrigger::Used,
-            (ModelControl::Watch { .. } | ModelControl::Poll { .. }, None) => LoadTrigger::There,
+            (ModelControl::Watch { .. } | ModelControl::Poll { .. }, None) => LoadTrigger::Present,
         };
         let known = self.known.get(name).unwrap_or(&NOTHING);
         let (step_pins, unbound) = (self.pipelines.pins(name), self.pipelines.unbound(name));
-        Situation { there, policy: scan.policy(name), known, step_pins, unbound, eager }
+        Planner { present, policy: scan.policy(name), known, step_pins, unbound, trigger }
     }
 
     fn chosen(&self, scan: &Scan, name: &ModelName) -> BTreeSet<ModelVersion> {
-        self.situation(&scan.of(name), scan, name).chosen()
+        self.planner(&scan.of(name), scan, name).chosen()
     }
 
     fn known_of(&mut self, name: &ModelName, version: ModelVersion) -> &mut KnownVersion<Stamps> {
         self.known.entry(name.clone()).or_default().entry(version).or_default()
     }
 
-    /// Loads one version. Once it is ready it takes the place of its older load and of the versions that retire.
+    /// Loads one version. Once ready, it replaces its previous load and the versions in `retire`.
     fn load(&mut self, scan: &mut Scan, id: &VersionId, retire: &[ModelVersion]) -> Result<(), String> {
-        let loaded_models = Arc::clone(&self.parts.loaded_models);
+        let loaded_models = Arc::clone(&self.context.loaded_models);
         let stamps = scan.stamps(id).cloned().unwrap_or_default();
-        let is_crowded = self.loaded() >= VERSIONS_MAX;
+        let is_at_limit = self.loaded() >= VERSIONS_MAX;
         let known = self.known_of(&id.name, id.version);
         let replaces = known.loaded.is_some() || !retire.is_empty();
-        if is_crowded && !replaces {
-            return Err(self.crowd_out(scan, id));
+        if is_at_limit && !replaces {
+            return Err(self.mark_over_limit(scan, id));
         }
-        known.asked = false;
+        known.requested = false;
         let serves = loaded_models.find(&id.name, Some(id.version)).is_ok();
         if !serves {
             let outlook = listing::outlook(scan, id);
-            let on_demand = self.parts.pending_loads.is_some();
-            loaded_models.set_away(id, ModelState::Loading, outlook.as_deref(), on_demand);
+            let on_demand = self.context.pending_loads.is_some();
+            loaded_models.set_inactive_with(id, ModelState::Loading, outlook.as_deref(), on_demand);
         }
         let begun = Instant::now();
-        // Before room is made: what may not be loaded needs none.
-        let checked = self.parts.load_check.as_ref().map(|check| check.of(scan, id)).transpose();
+        // Checked first, so that nothing is evicted for a rejected version.
+        let checked = self.context.load_check.as_ref().map(|check| check.of(scan, id)).transpose();
         let is_refused = checked.is_err();
         let steps = pipelines::steps_of(scan, id);
-        // Before its steps are loaded, so that a pipeline is known as one to those that name it.
+        // Before the steps load, so that a pipeline that names this one recognises it as a pipeline.
         self.set_unbound(id, &steps);
         let room = checked.and_then(|checked| {
             self.make_room(id, stamps.bytes()).and_then(|()| self.load_steps(scan, &steps)).map(|()| checked)
@@ -469,20 +469,20 @@ impl Loader {
             Ok(model) => model,
             Err(reason) => {
                 warn!(model = %id.name, version = %id.version, reason, "not loaded");
-                // Room may be there the next time; files that do not load have to change first.
-                let comes_again = is_full && !replaces && self.parts.pending_loads.is_some();
+                // Lack of memory is transient, whereas files that fail to load must change before a retry.
+                let is_transient = is_full && !replaces && self.context.pending_loads.is_some();
                 if is_refused {
-                    // Sessions are opened anew from the same path: what was loaded of the files before ends, too.
+                    // Sessions are reopened from the same path, so the previous load must stop serving too.
                     self.known_of(&id.name, id.version).loaded = None;
                     self.loaded_ms.remove(id);
                     self.refused.insert(id.clone());
                 }
-                self.failed(id, (!comes_again).then_some(stamps), serves && !is_refused, &reason);
+                self.failed(id, (!is_transient).then_some(stamps), serves && !is_refused, &reason);
                 return Err(reason);
             }
         };
         let retire = &self.begin_rollout(scan, id, &model, &stamps, retire);
-        tell_loaded(&model, begun, retire);
+        log_loaded(&model, begun, retire);
         let slots = u32::try_from(model.sessions).unwrap_or(u32::MAX);
         loaded_models.serve(Arc::new(model), slots, retire);
         let known = self.known_of(&id.name, id.version);
@@ -494,7 +494,7 @@ impl Loader {
         };
         self.loaded_ms.insert(id.clone(), now_ms());
         self.retired(&id.name, retire);
-        self.keep_within(id);
+        self.enforce_memory_limit(id);
         Ok(())
     }
 
@@ -504,23 +504,23 @@ impl Loader {
     }
 
     fn failed(&mut self, id: &VersionId, stamps: Option<Stamps>, serves: bool, reason: &str) {
-        let comes_again = stamps.is_none();
+        let is_transient = stamps.is_none();
         self.known_of(&id.name, id.version).failed = stamps;
-        let loaded_models = &self.parts.loaded_models;
-        match (serves, comes_again) {
+        let loaded_models = &self.context.loaded_models;
+        match (serves, is_transient) {
             (true, _) => {
                 let note = format!(
                     "its changed files were not loaded: {reason}; what was loaded before keeps serving"
                 );
                 loaded_models.note(id, Some(&note));
             }
-            // The list says the rest.
+            // `list` updates the entry.
             (false, true) => {}
-            (false, false) => drop(loaded_models.set_aside(id, ModelState::Unavailable, Some(reason))),
+            (false, false) => drop(loaded_models.set_inactive(id, ModelState::Unavailable, Some(reason))),
         }
     }
 
-    /// Notes that versions serve no longer.
+    /// Records that versions no longer serve.
     fn retired(&mut self, name: &ModelName, versions: &[ModelVersion]) {
         for version in versions {
             let known = self.known_of(name, *version);
@@ -530,15 +530,15 @@ impl Loader {
         }
     }
 
-    /// A loaded version goes back to those that wait for a call.
-    fn unload_until_asked(&mut self, id: &VersionId) -> Option<Arc<Model>> {
+    /// Unloads a version, and lists it as loadable on demand.
+    fn return_to_on_demand(&mut self, id: &VersionId) -> Option<Arc<Model>> {
         self.known_of(&id.name, id.version).loaded = None;
         self.loaded_ms.remove(id);
-        self.parts.loaded_models.set_away(id, ModelState::Unavailable, Some(ON_DEMAND), true)
+        self.context.loaded_models.set_inactive_with(id, ModelState::Unavailable, Some(ON_DEMAND), true)
     }
 }
 
-fn tell_loaded(model: &Model, begun: Instant, retire: &[ModelVersion]) {
+fn log_loaded(model: &Model, begun: Instant, retire: &[ModelVersion]) {
     let VersionId { name, version } = &model.id;
     let engine = &model.info;
     let hash: String = engine.sha256.chars().take(HASH_CHARS).collect();

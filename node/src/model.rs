@@ -26,15 +26,15 @@ use crate::{
     sequence::Sequences,
     statistics::Counters,
     thread_guard::{ThreadGuard, ThreadsEnded},
-    worker::{OnSessionLost, Post, ReopenSession, Worker},
+    worker::{OnSessionLost, ReopenSession, Worker, WorkerResources},
 };
 
-/// A version that serves. When it is dropped, its workers finish what waits and end.
+/// A serving version. When it is dropped, its workers drain the queue and exit.
 pub(crate) struct Model {
     pub(crate) id: VersionId,
-    /// Tells two loads of one version apart.
+    /// Distinguishes two loads of one version.
     pub(crate) serial: u64,
-    /// What callers send and get: without the state of sequences.
+    /// The inputs and outputs that callers see, without sequence state.
     pub(crate) signature: Arc<Signature>,
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) counters: Arc<Counters>,
@@ -45,37 +45,37 @@ pub(crate) struct Model {
     pub(crate) info: EngineInfo,
     /// `None` for a pipeline.
     pub(crate) execution: Option<ExecutionInfo>,
-    /// Sessions, which are slots; of a language model, texts at once.
+    /// The number of slots: sessions, or concurrent generations of a language model.
     pub(crate) sessions: usize,
-    /// Writes the texts of a language model.
+    /// `Some` for a language model.
     pub(crate) generator: Option<Generator>,
-    /// Its steps, where it is a pipeline.
+    /// `Some` for a pipeline.
     pub(crate) pipeline: Option<Arc<BoundPipeline>>,
-    /// The cores that an inspection with it keeps from other work.
+    /// The number of cores that an inspection with this version reserves.
     pub(crate) line_cores: usize,
     cores: Arc<Cores>,
     fingerprint: OnceLock<String>,
     jobs: RequestSender,
-    /// Gone with the last worker.
+    /// Dropped with the last worker.
     scheduler: Weak<Scheduler>,
     ended: ThreadsEnded,
 }
 
-/// What the workers of a version need of the node.
+/// The node's resources that the workers of a version use.
 pub(crate) struct WorkerContext {
     pub(crate) node: NodeId,
-    /// Tells two loads of one version apart.
+    /// Distinguishes two loads of one version.
     pub(crate) serial: u64,
     pub(crate) counters: Arc<Counters>,
-    /// Waiting calls of the whole node: no version can have more.
+    /// The node's queue limit, which no version can exceed.
     pub(crate) queue_max: usize,
-    pub(crate) watch: Arc<Canceller>,
+    pub(crate) canceller: Arc<Canceller>,
     pub(crate) cores: Arc<Cores>,
-    /// Held by every worker: the node's end waits for them.
+    /// Held by every worker, so that the node's shutdown waits for them.
     pub(crate) alive: ThreadGuard,
     /// Opens the model again after a panic.
     pub(crate) reopen: Arc<ReopenSession>,
-    /// Told, with the reason, when a session is lost for good.
+    /// Called with the reason when a session is permanently lost.
     pub(crate) lost: Arc<OnSessionLost>,
 }
 
@@ -83,7 +83,7 @@ impl Model {
     /// Starts a thread for each session.
     ///
     /// # Errors
-    /// The system gives no more threads; those that were started end again.
+    /// A thread cannot be spawned. The threads already started exit.
     pub(crate) fn start(id: VersionId, ready: ReadyVersion, context: &WorkerContext) -> io::Result<Self> {
         let count = ready.sessions.len();
         let queue = Arc::new(model_queue(&ready, context.queue_max));
@@ -92,7 +92,7 @@ impl Model {
         let tasks = Arc::new(ready.tasks);
         let sequences = ready.sequences.map(Arc::new);
         let cache = ready.cache.map(Arc::new);
-        // Room for all who can have a place: who waits, and who was given an idle session a moment ago.
+        // Capacity for every permit: the queued calls, and those that have just reserved an idle session.
         let (jobs, scheduler) = Scheduler::new(ready.rules, context.queue_max + count);
         let scheduler = Arc::new(scheduler);
         let (alive, ended) = ThreadsEnded::pair();
@@ -108,7 +108,7 @@ impl Model {
         let instances =
             Arc::new(Instances::new(ready.sessions, ready.elasticity, compute, cores, &context.counters));
         for (number, slot) in own_slots.into_iter().enumerate() {
-            let post = Post {
+            let resources = WorkerResources {
                 id: id.clone(),
                 node: context.node,
                 execution: execution.clone(),
@@ -120,11 +120,11 @@ impl Model {
                 counters: Arc::clone(&context.counters),
                 queue: Arc::clone(&queue),
                 scheduler: Arc::clone(&scheduler),
-                watch: Arc::clone(&context.watch),
+                canceller: Arc::clone(&context.canceller),
             };
             let worker = Worker {
                 number,
-                post,
+                resources,
                 reopen: Arc::clone(&context.reopen),
                 lost: Arc::clone(&context.lost),
                 _alive: (alive.clone(), context.alive.clone()),
@@ -138,8 +138,8 @@ impl Model {
                     None => worker.run(),
                 })?;
         }
-        context.counters.takes(ready.info.memory_bytes);
-        context.watch.add(WatchedVersion {
+        context.counters.set_memory(ready.info.memory_bytes);
+        context.canceller.add(WatchedVersion {
             node: context.node,
             name: id.name.clone(),
             counters: Arc::clone(&context.counters),
@@ -172,13 +172,13 @@ impl Model {
         })
     }
 
-    /// Identifies its files and settings as they were loaded, with those of a pipeline's steps, whatever their versions.
+    /// Identifies the files and settings as loaded, including those of a pipeline's steps, but not the version numbers.
     pub(crate) fn fingerprint(&self) -> &str {
         self.fingerprint.get_or_init(|| {
             let identity = self.tasks.identity(&self.settings);
             let mut parts = vec![self.info.sha256.as_str(), identity.as_str()];
             for task in &self.info.tasks {
-                // The identity lacks what other files say, such as the labels.
+                // The identity omits settings from other files, such as the labels.
                 let read = task
                     .settings
                     .iter()
@@ -192,14 +192,14 @@ impl Model {
         })
     }
 
-    /// Hands a call to the workers. Its place guarantees the room; it comes back when no worker is left.
+    /// Queues a call for the workers. Its permit guarantees capacity, so this fails only if no worker is left.
     pub(crate) fn push(&self, job: WaitingRequest<QueuedRequest>) -> Result<(), Box<QueuedRequest>> {
         self.jobs.try_send(job).map_err(|error| match error {
             TrySendError::Full(waiting) | TrySendError::Disconnected(waiting) => Box::new(waiting.job),
         })
     }
 
-    /// The same for a pipeline's step or an inspection, for which there is always room. May wait for the batcher's lock.
+    /// Queues a pipeline step or an inspection, regardless of capacity. May block on the batcher's lock.
     pub(crate) fn push_step(&self, job: WaitingRequest<QueuedRequest>) -> Result<(), Box<QueuedRequest>> {
         let Some(scheduler) = self.scheduler.upgrade() else { return Err(Box::new(job.job)) };
         let is_line = job.meta.is_line;
@@ -211,17 +211,16 @@ impl Model {
         Ok(())
     }
 
-    /// Tells when the workers have ended, once this version is dropped.
+    /// Returns a handle to wait for the workers to exit after this version is dropped.
     pub(crate) fn ended(&self) -> ThreadsEnded {
         self.ended.clone()
     }
 }
 
-/// The places of a version's sessions.
 fn model_queue(ready: &ReadyVersion, queue_max: usize) -> ModelQueue {
     let own = ready.settings.queue.max.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
     let queue = ModelQueue::new(ready.sessions.len(), own.unwrap_or(queue_max), ready.rules.clone());
-    // Until the first call, what was measured at load is the best guess.
+    // Until the first call, the run time measured at load is the best estimate.
     ready.run_time.into_iter().for_each(|took| queue.record_run(took));
     queue
 }
@@ -237,13 +236,13 @@ pub(crate) struct ReadyVersion {
     pub(crate) cache: Option<ResponseCache>,
     pub(crate) rules: BatchRules,
     pub(crate) info: EngineInfo,
-    /// How long a run of one row takes, where that was measured.
+    /// The run time for one row, if measured.
     pub(crate) run_time: Option<Duration>,
-    /// How one session is opened again.
+    /// The options for reopening a session.
     pub(crate) options: Options,
-    /// In the place of sessions, where it is a language model.
+    /// Replaces the sessions for a language model.
     pub(crate) generator: Option<Generator>,
     pub(crate) pipeline: Option<Arc<BoundPipeline>>,
-    /// Opens a session again, where that is not the engine's job.
+    /// Reopens a session that the engine does not provide.
     pub(crate) reopen: Option<Arc<ReopenSession>>,
 }

@@ -34,7 +34,7 @@ use crate::{
     elastic::Cores,
     isolation::{Isolation, IsolationConfig},
     loaded_models::LoadedModels,
-    loader::{Loader, ORDERS_MAX, Order, Parts},
+    loader::{COMMANDS_MAX, Command, Loader, LoaderContext},
     opening::ModelOpener,
     pending_loads::PendingLoads,
     queue::Queue,
@@ -50,44 +50,44 @@ use crate::{
 pub struct NodeConfig {
     /// The model repository: `<name>/<version>/model.onnx` and `<name>.onnx`.
     pub models: PathBuf,
-    /// Sessions of each model version, each on a thread of its own: calls of it that run at once, and the node's
-    /// weight. More than the machine has cores makes every call slower and none faster.
+    /// Sessions per model version, each on its own thread. This is a version's concurrency, and the node's weight. More
+    /// sessions than cores only slow every call down.
     pub sessions: NonZeroUsize,
-    /// Calls that may wait on the whole node. Worst-case memory is this times the largest payload; a larger queue
-    /// makes late answers where a refusal would have sent the call to an idle node.
+    /// Maximum number of queued calls on the node. Worst-case memory is this times the largest payload. A longer queue
+    /// gives late responses where a rejection would have sent the call to an idle node.
     pub queue_max: NonZeroUsize,
-    /// Whether the node lets fewer wait where waiting takes too long: as many as its measured waits allow, and never more
-    /// than `queue_max`. Off, there are always `queue_max` places.
+    /// Whether the queue limit adapts to the measured queue delay, up to `queue_max`. Otherwise it is always
+    /// `queue_max`.
     pub adaptive: bool,
     /// ONNX Runtime's library.
     pub library: PathBuf,
-    /// How the repository is looked after.
+    /// How changes to the repository are picked up.
     pub control: ModelControl,
-    /// Whether a request loads a model that is not loaded yet, and models nobody asks for may go again.
+    /// Whether models are loaded by their first request, and may be evicted when unused.
     pub on_demand: bool,
-    /// Memory that loaded models may take together, in bytes; beyond, those that were not asked for the longest go. Only
+    /// The memory limit for all loaded models, in bytes. Above it, the least recently used are evicted. Applies only
     /// with `on_demand`.
     pub memory_max: Option<u64>,
-    /// How models are tried before they are loaded; `None` loads them untried.
+    /// How models are validated in a child process before they are loaded; `None` skips that.
     pub trial: Option<ValidationConfig>,
-    /// Who prepares the schemas of answers first that may take much memory; `None` has them prepared here at once.
+    /// Validates potentially memory-hungry response schemas first; `None` compiles them directly in this process.
     pub schema_trial: Option<SchemaValidator>,
-    /// How models are isolated that may have ended the process; `None` runs all of them in it, whatever they do.
+    /// How models suspected of a crash are isolated; `None` always runs all models in this process.
     pub isolation: Option<IsolationConfig>,
-    /// Where findings, optimised models and compiled engines are kept; `None` keeps none.
+    /// The cache directory for validation results, optimised models and compiled engines; `None` disables it.
     pub cache: Option<PathBuf>,
     /// What the cluster adds to the repository at the start.
     pub cluster: ClusterModels,
-    /// The file that tells the next start which versions went back; `None` keeps none.
+    /// The file that persists rollbacks across restarts; `None` disables it.
     pub rollouts: Option<PathBuf>,
-    /// Who is asked whether a version may be loaded; `None` loads all.
+    /// The check that a version must pass to be loaded; `None` allows all.
     pub load_check: Option<LoadCheck>,
 }
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The file is no ONNX Runtime that can be used.
+    /// The file is not a usable ONNX Runtime library.
     #[error(
         "{} is not a usable ONNX Runtime: {reason}; `lineside runtime install` installs a compatible one",
         path.display()
@@ -95,7 +95,7 @@ pub enum NodeError {
     Library {
         /// The file.
         path: PathBuf,
-        /// What the loader said.
+        /// The error from loading the library.
         reason: String,
     },
     /// The model repository cannot be read.
@@ -103,18 +103,18 @@ pub enum NodeError {
     Repository {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// The system gives no more threads.
+    /// A thread cannot be spawned.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
 }
 
-/// A running node; clones are handles of the same one.
+/// A cloneable handle of a running node.
 ///
-/// When the last handle and its [`NodeService`] are dropped, it finishes the calls it has and ends its threads; the
-/// drop waits for that, at most five seconds.
+/// When the last handle and the [`NodeService`] are dropped, the node finishes its accepted calls and stops its
+/// threads. The drop waits up to five seconds for that.
 #[derive(Clone)]
 pub struct Node {
     service: Arc<NodeService>,
@@ -130,8 +130,8 @@ impl Node {
     /// Loads ONNX Runtime and begins to load the models; returns before they are loaded.
     ///
     /// # Errors
-    /// No usable library, no readable repository, no threads. A model that does not load is no error: it is listed
-    /// with its reason.
+    /// The library is unusable, the repository is unreadable, or a thread cannot be spawned. A model that fails to load
+    /// is not an error: it is listed with the reason.
     pub fn start(config: NodeConfig, id: NodeId) -> Result<Self, NodeError> {
         let engine = load_library(&config)?;
         Self::with_engine(config, id, Arc::new(engine))
@@ -140,7 +140,7 @@ impl Node {
     /// Like [`Self::start`], with another provider or precision than the models' settings name.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Self::start`].
     pub fn start_overriding(
         config: NodeConfig,
         id: NodeId,
@@ -150,7 +150,7 @@ impl Node {
         Self::with_engine(config, id, Arc::new(engine))
     }
 
-    /// A node whose models are run by this engine.
+    /// Starts a node that runs its models on `engine`.
     pub(crate) fn with_engine(
         config: NodeConfig,
         id: NodeId,
@@ -162,7 +162,7 @@ impl Node {
         if let Err(error) = fs::read_dir(&models) {
             return Err(NodeError::Repository { path: models, error });
         }
-        let (orders, to_do) = bounded(ORDERS_MAX);
+        let (commands, command_receiver) = bounded(COMMANDS_MAX);
         let (cluster_changed, cluster_changes) = bounded(1);
         let cluster = Arc::new(ArcSwap::from_pointee(cluster));
         let (rollout_changed, rollout_changes) = bounded(1);
@@ -172,7 +172,7 @@ impl Node {
         let isolation = isolation.map(|config| {
             let listed = Arc::downgrade(&loaded_models);
             let changed =
-                Box::new(move || listed.upgrade().iter().for_each(|loaded_models| loaded_models.tell()));
+                Box::new(move || listed.upgrade().iter().for_each(|loaded_models| loaded_models.notify()));
             Isolation::start(
                 config,
                 Arc::clone(&engine),
@@ -183,13 +183,13 @@ impl Node {
         });
         let isolation = isolation.transpose().map_err(NodeError::Thread)?;
         let engine = isolation.clone().map_or(engine, |isolation| isolation as _);
-        let watch = Canceller::start(alive.clone()).map_err(NodeError::Thread)?;
+        let canceller = Canceller::start(alive.clone()).map_err(NodeError::Thread)?;
         let pending_loads = on_demand.then(|| PendingLoads::open(queue_max.get(), alive.clone())).transpose();
         let pending_loads = pending_loads.map_err(NodeError::Thread)?;
         let texts = RunningGenerations::default();
         let cores = sessions.min(cores().max(engine.physical_cores()));
         let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
-        let loader = Loader::new(Parts {
+        let loader = Loader::new(LoaderContext {
             node: id,
             opener: ModelOpener {
                 engine,
@@ -202,11 +202,11 @@ impl Node {
                 line: Arc::clone(texts.line()),
             },
             loaded_models: Arc::clone(&loaded_models),
-            watch: Arc::clone(&watch),
+            canceller: Arc::clone(&canceller),
             cores: Arc::new(Cores::new(cores, texts.clone())),
             queue: Arc::clone(&queue),
             queue_max,
-            orders: to_do,
+            commands: command_receiver,
             control,
             pending_loads: pending_loads.clone(),
             memory_max,
@@ -233,10 +233,10 @@ impl Node {
             loaded_models,
             queue,
             texts,
-            orders,
+            commands,
             draining,
             cleared,
-            watch,
+            canceller,
             pending_loads,
             isolation,
             cluster,
@@ -244,52 +244,52 @@ impl Node {
             rollouts,
         });
         if let Some(pending_loads) = &node_state.pending_loads {
-            pending_loads.serves(Arc::downgrade(&node_state));
+            pending_loads.attach(Arc::downgrade(&node_state));
         }
         Ok(Self { service: Arc::new(NodeService { node_state, _end: NodeThreads(ended) }) })
     }
 
-    /// The service that answers calls from peers.
+    /// Returns the service that handles calls from peers.
     #[must_use]
     pub fn service(&self) -> Arc<NodeService> {
         Arc::clone(&self.service)
     }
 
-    /// Every version that is known, by name and number, with as much of each as fits an answer.
+    /// Lists all known versions by name and number, with details shortened to fit a response.
     #[must_use]
     pub fn models(&self) -> Vec<ModelInfo> {
         self.service.node_state.models()
     }
 
-    /// Takes what the other nodes of the cluster say now of models that they isolate, by the hashes of the models' files.
+    /// Applies the other nodes' current reports of isolated models, keyed by the hash of the model's files.
     pub fn isolated_elsewhere(&self, words: &[(String, lineside_wire::Isolation)]) {
         if let Some(isolation) = &self.service.node_state.isolation {
-            isolation.hear(words);
+            isolation.apply_reports(words);
         }
     }
 
-    /// What the versions that serve took until now.
+    /// Returns the cumulative usage of each serving version.
     #[must_use]
     pub fn usage(&self) -> Vec<ModelUsage> {
         let serving = self.service.node_state.loaded_models.serving();
         serving.iter().map(|model| model.counters.usage(&model.id)).collect()
     }
 
-    /// The versions that prove themselves here now. [`Self::changed`] tells when there may be others.
+    /// Returns the canary versions of this node's rollouts in progress. [`Self::changed`] signals possible changes.
     #[must_use]
     pub fn rollouts(&self) -> Vec<(ModelName, ModelVersion)> {
         self.service.node_state.rollouts.all_running()
     }
 
-    /// Takes what the other nodes of the cluster say now of new versions, and the names of those that have yet to load one of
-    /// [`Self::rollouts`], by its model.
+    /// Applies the other nodes' current rollout reports. For each model, `lacking` names the nodes that have yet to
+    /// load its version in [`Self::rollouts`].
     pub fn rollouts_elsewhere(&self, words: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
-        self.service.node_state.rollouts.hear(words, lacking);
+        self.service.node_state.rollouts.apply_reports(words, lacking);
     }
 
-    /// Takes what the cluster adds to the repository from now on. The loader acts on it as on files that were put there.
+    /// Sets the models that the cluster adds to the repository. The loader treats them like local files.
     ///
-    /// The pins of stations stay as [`Self::set_station_pins`] has left them.
+    /// The pins from [`Self::set_station_pins`] are preserved.
     pub fn set_cluster_models(&self, cluster: impl Borrow<ClusterModels>) {
         let cluster: &ClusterModels = cluster.borrow();
         self.change_cluster(|now| ClusterModels {
@@ -298,12 +298,12 @@ impl Node {
         });
     }
 
-    /// Keeps these versions loaded beside the newest, as far as they are here.
+    /// Keeps the pinned versions loaded beside the newest, if this node has them.
     pub fn set_station_pins(&self, pins: &[VersionId]) {
         self.change_cluster(|now| ClusterModels { station_pins: pins.to_vec(), ..now.clone() });
     }
 
-    /// Those versions.
+    /// Returns the versions that stations pin.
     #[must_use]
     pub fn station_pins(&self) -> Vec<VersionId> {
         self.service.node_state.cluster.load().station_pins.clone()
@@ -313,18 +313,18 @@ impl Node {
         let node_state = &self.service.node_state;
         let before = node_state.cluster.rcu(|now| Arc::new(change(now)));
         if *before != change(&before) {
-            // Full: the loader is about to look.
+            // If the channel is full, a notification is already pending.
             let _full = node_state.cluster_changed.try_send(());
         }
     }
 
-    /// The versions that serve, or would at a request, with their files. [`Self::changed`] tells of changes.
+    /// Returns the files of the versions that serve or load on demand. [`Self::changed`] signals changes.
     #[must_use]
     pub fn version_files(&self) -> Vec<Arc<VersionFiles>> {
         self.service.node_state.loaded_models.version_files()
     }
 
-    /// The pipelines that serve, as they were loaded: their files may say something else by now.
+    /// Returns the serving pipelines as they were loaded. Their files may have changed since.
     #[must_use]
     pub fn pipelines(&self) -> Vec<SharedPipeline> {
         self.service.node_state.loaded_models.pipelines()
@@ -336,7 +336,7 @@ impl Node {
         self.service.node_state.loaded_models.repository_versions()
     }
 
-    /// Loads a version of another `repository` on trial, and returns what it can do or why it does not load.
+    /// Validates a version of another `repository` by loading it. Returns its capabilities, or why it does not load.
     ///
     /// # Errors
     /// The node has too many loads waiting, or is shutting down.
@@ -350,12 +350,12 @@ impl Node {
         let busy =
             || Fault::new(FaultCode::Busy, "this node cannot validate a model now").retry_after_ms(1_000);
         let (reply, outcome) = tokio::sync::oneshot::channel();
-        let order = Order::Validate { repository, id: VersionId { name, version }, is_rollback, reply };
-        self.service.node_state.orders.try_send(order).map_err(|_| busy())?;
+        let command = Command::Validate { repository, id: VersionId { name, version }, is_rollback, reply };
+        self.service.node_state.commands.try_send(command).map_err(|_| busy())?;
         outcome.await.map_err(|_| busy())
     }
 
-    /// What is to be said of the repository and belongs to no name among [`Self::models`].
+    /// Returns the rejected repository entries that are not listed under any name in [`Self::models`].
     #[must_use]
     pub fn refused(&self) -> Vec<RejectedEntry> {
         let mut refused = self.service.node_state.loaded_models.refused();
@@ -369,7 +369,7 @@ impl Node {
         self.service.node_state.loaded_models.gone()
     }
 
-    /// How much there is to do.
+    /// Returns the node's current load.
     #[must_use]
     pub fn load(&self) -> LoadReport {
         self.service.node_state.load()
@@ -381,13 +381,13 @@ impl Node {
         self.service.node_state.loaded_models.changed()
     }
 
-    /// Whether every model that was found at the start is loaded or has its reason.
+    /// Returns whether every model found at startup has loaded or failed.
     #[must_use]
     pub fn ready(&self) -> bool {
         self.service.node_state.loaded_models.is_scanned()
     }
 
-    /// Refuses new work from now on, also for calls that wait for their model to be loaded. What was accepted goes on.
+    /// Starts rejecting new calls, and fails those that wait for a model to load. Accepted calls continue.
     pub fn drain(&self) {
         let node_state = &self.service.node_state;
         node_state.draining.store(true, Ordering::Release);
@@ -396,7 +396,7 @@ impl Node {
         }
     }
 
-    /// Waits until every accepted call is answered; false when that takes longer than `within`. Cancel-safe.
+    /// Waits until every accepted call has finished. Returns `false` if that takes longer than `within`. Cancel-safe.
     pub async fn finished(&self, within: Duration) -> bool {
         let node_state = &self.service.node_state;
         let idle = async {

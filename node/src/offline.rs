@@ -1,4 +1,5 @@
-//! Runs a graph on the caller's thread, without a node. For graphs that Lineside has built itself, which need no validation.
+//! Runs a graph on the caller's thread, without a node. Intended for graphs that Lineside has built itself, which need
+//! no validation.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ impl OfflineSession {
     /// Opens the graph at `model` with the ONNX Runtime at `library`.
     ///
     /// # Errors
-    /// Why one of them does not load.
+    /// The library or the graph does not load.
     pub fn open(library: &Path, model: &Path) -> Result<Self, String> {
         let runtime = OnnxRuntime::load(library).map_err(|error| error.to_string())?;
         let mut opened = runtime.open(model, &Options::default()).map_err(|error| error.to_string())?;

@@ -1,11 +1,11 @@
-//! From files to a version that serves, step by step.
+//! Opens a version: the steps from its files to sessions that are ready to serve.
 //!
 //! ```text
-//!   settings ─> scan, hash ─> trial (a process of its own) ─> sessions ─> warm-up, measurement ─> tasks, sequences, cache
-//!   wrong key   bad files     aborts, memory, time            engine      does joining pay?       does it all fit?
+//!   settings ─> scan, hash ─> validation run ──────> sessions ─> warm-up, measurement ─> tasks, sequences, cache
+//!   wrong key   bad files     crash, memory, time    engine      is batching faster?     settings match the model?
 //! ```
 //!
-//! Whatever fails gives a sentence for the person who put the model there, and changes nothing else.
+//! Any failure yields a message for the operator, and has no other effect.
 
 mod chunks;
 mod elasticity;
@@ -56,43 +56,43 @@ pub(crate) use self::{
 };
 use crate::{
     batcher::BatchRules, cache::ResponseCache, model::ReadyVersion, pipeline::StepSource,
-    rollout::verdicts::VerdictWords, sequence::Sequences,
+    rollout::verdicts::VerdictLabels, sequence::Sequences,
 };
 
-/// How often a version is opened whose files are changed each time between their check and their use.
-const OPENED_MAX: u32 = 3;
+/// Maximum attempts to open a version whose files keep changing between their check and their use.
+const OPEN_ATTEMPTS_MAX: u32 = 3;
 
-/// What opening needs of the node.
+/// Opens versions with the node's backend and configuration.
 pub(crate) struct ModelOpener {
     pub(crate) engine: Arc<dyn Backend>,
     pub(crate) repository: PathBuf,
-    /// ONNX Runtime's file, for trials.
+    /// The ONNX Runtime library, for validation runs.
     pub(crate) library: PathBuf,
-    /// Sessions of a model whose settings name no number.
+    /// The default number of sessions per model.
     pub(crate) sessions: NonZeroUsize,
     pub(crate) trial: Option<ValidationConfig>,
     pub(crate) schema_trial: Option<SchemaValidator>,
-    /// Where findings, optimised models and compiled engines are kept.
+    /// The cache directory for validation results, optimised models and compiled engines.
     pub(crate) cache: Option<PathBuf>,
     pub(crate) line: Arc<LineGate>,
 }
 
 impl ModelOpener {
-    /// Opens a version. Where its files have to be checked, and were changed between that and their use, it does so again.
+    /// Opens a version, and retries if its files changed between the load check and their use.
     ///
     /// # Errors
-    /// For the person who put it there.
+    /// Returns a message for the operator.
     pub(crate) fn open(
         &self,
         name: &str,
         files: &Files,
         steps: &dyn StepSource,
     ) -> Result<ReadyVersion, String> {
-        for _ in 0..OPENED_MAX {
+        for _ in 0..OPEN_ATTEMPTS_MAX {
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
             let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
             source.warn(files.unread());
-            settings.check(None).map_err(|wrong| source.tell(&wrong))?;
+            settings.check(None).map_err(|error| source.tell(&error))?;
             self.give_way();
             let (scanned, analysis) =
                 self.engine.analyze(&files.model, &settings.limits).map_err(|error| error.to_string())?;
@@ -110,12 +110,12 @@ impl ModelOpener {
                 ModelFormat::Pipeline => graphless::definition(name, version)
                     .and_then(|pipeline| self.open_pipeline(&pipeline, steps)),
             };
-            // Also `false` where a process of its own has found a change, and had them checked again.
+            // Also `false` if an isolated process has detected a change and had the files rechecked.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
             if is_as_checked == Ok(true) {
                 return opened.and_then(|ready| check_verdicts(ready, &source));
             }
-            // It may have been made of other files than those with this hash.
+            // The cache entry may have been built from files that do not match this hash.
             if let Some(cache) = &self.cache {
                 forget_cached(cache, &scanned.sha256);
                 gguf::forget(cache, &scanned.sha256);
@@ -139,21 +139,27 @@ impl ModelOpener {
             converted.as_ref().map(|converted| Files { model: converted.graph.clone(), ..files.clone() });
         let files = graph.as_ref().unwrap_or(files);
         self.give_way();
-        let tried = self.validated(files, &settings, scanned)?;
+        let validation = self.validated(files, &settings, scanned)?;
         self.give_way();
         if let Some(folder) = folder_of(&files.model) {
-            return self.open_language_model(&folder, settings, source, scanned, &tried.unwrap_or_default());
+            return self.open_language_model(
+                &folder,
+                settings,
+                source,
+                scanned,
+                &validation.unwrap_or_default(),
+            );
         }
-        let options = self.options(name, files, &settings, scanned, tried.as_ref());
+        let options = self.options(name, files, &settings, scanned, validation.as_ref());
         let mut opened =
             guarded(|| self.engine.open(&files.model, &options))?.map_err(|error| error.to_string())?;
         let mut sessions = std::mem::take(&mut opened.sessions);
 
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
-        settings.check(Some(&signature)).map_err(|wrong| source.tell(&wrong))?;
+        settings.check(Some(&signature)).map_err(|error| source.tell(&error))?;
 
         let sequences = Sequences::new(&settings, &signature, &scanned.sha256);
-        let sequences = sequences.map_err(|wrong| source.tell(&wrong))?;
+        let sequences = sequences.map_err(|error| source.tell(&error))?;
         let visible = sequences.as_ref().map(|sequences| sequences.visible(&signature));
         let visible = visible.as_ref().unwrap_or(&signature);
         self.warm_up(&mut sessions, &settings);
@@ -167,20 +173,20 @@ impl ModelOpener {
             graph: scanned,
         };
         let session = sessions.first_mut().filter(|_| self.engine.warms_up());
-        let (tasks, noticed) =
+        let (tasks, task_warnings) =
             version.tasks(visible, analysis, session.map(|session| session.as_mut() as _))?;
-        opened.warnings.extend(noticed);
+        opened.warnings.extend(task_warnings);
         if let Some(session) = sessions.first_mut() {
             guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
         }
-        let tried = match tried {
-            Some(tried) => tried,
+        let validation = match validation {
+            Some(validation) => validation,
             None => self.measured(&mut sessions, &settings),
         };
         let evidence = RowEvidence {
             settings: &settings,
             proof: &analysis.row_proof,
-            measured: &tried.measured,
+            measured: &validation.measured,
             is_dynamically_quantized: scanned.is_dynamically_quantized,
             batches_texts: tasks.batches_texts(),
         };
@@ -192,7 +198,7 @@ impl ModelOpener {
             settings: &settings,
             scanned,
             signature: &signature,
-            tried: &tried,
+            validation: &validation,
             batching: &decision,
             has_independent_rows: rows.holds(),
             is_on_cpu,
@@ -206,9 +212,9 @@ impl ModelOpener {
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         // Other providers keep a copy of the weights for each session.
         let shared_bytes = if opened.provider == CPU { scanned.bytes } else { 0 };
-        let memory_bytes = memory(&tried, shared_bytes, count);
-        let tried = ValidationResult { memory_bytes, ..tried };
-        let info = info(&settings, scanned, &tried, &decision, &rules, &opened.provider, warnings);
+        let memory_bytes = memory(&validation, shared_bytes, count);
+        let validation = ValidationResult { memory_bytes, ..validation };
+        let info = info(&settings, scanned, &validation, &decision, &rules, &opened.provider, warnings);
         let precision = opened.precision.map(|precision| precision.as_str().to_owned()).unwrap_or_default();
         let mut info = EngineInfo {
             precision,
@@ -219,7 +225,7 @@ impl ModelOpener {
         lineside_wire::chunks::allow(&mut info, splits_task, chunk_bytes);
         lineside_wire::chunks::set_independent_rows(&mut info, rows.holds());
         let cache = ResponseCache::new(&settings.cache);
-        let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
+        let run_time = validation.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {
             sessions,
             elasticity,
@@ -238,12 +244,13 @@ impl ModelOpener {
         })
     }
 
-    /// Begins no step of a load while a part is inspected. A lower nice value would pass on to the model's threads.
+    /// Pauses between the steps of a load while a part is inspected. A lower thread priority is no alternative, since
+    /// the model's threads would inherit it.
     fn give_way(&self) {
         self.line.give_way(|_| false);
     }
 
-    /// The ONNX graph of a GGUF file.
+    /// Converts a GGUF file to an ONNX graph.
     fn converted(&self, files: &Files, scanned: &ScannedModel) -> Result<Option<ConvertedModel>, String> {
         if !is_gguf(&files.model) {
             return Ok(None);
@@ -278,10 +285,10 @@ impl ModelOpener {
         files: &Files,
         settings: &Settings,
         scanned: &ScannedModel,
-        tried: Option<&ValidationResult>,
+        validation: Option<&ValidationResult>,
     ) -> Options {
         let count = settings.instances.count.and_then(|count| usize::try_from(count).ok());
-        let is_wide = !settings.instances.is_explicit() && may_gain(scanned, tried);
+        let is_wide = !settings.instances.is_explicit() && may_gain(scanned, validation);
         // Fewer sessions than cores leave the rest to other programs.
         let wide_threads = is_wide
             .then(|| self.sessions.min(self.engine.physical_cores()).get())
@@ -300,8 +307,8 @@ impl ModelOpener {
         }
     }
 
-    /// Runs each session once before its first request: that takes memory and makes plans. One that fails on what is made
-    /// up may do well with what callers send.
+    /// Warms up each session, since the first run allocates memory and builds plans. Failures are ignored: a model that
+    /// fails on synthetic inputs may work on real ones.
     fn warm_up(&self, sessions: &mut [Box<dyn Session>], settings: &Settings) {
         if !self.engine.warms_up() || settings.warmup.runs == 0 {
             return;
@@ -328,9 +335,9 @@ impl ModelOpener {
     }
 }
 
-/// Rejects a limit for the NOK share of a version that has none.
+/// Rejects a limit on the NOK share for a version that gives no verdicts.
 fn check_verdicts(ready: ReadyVersion, source: &Source) -> Result<ReadyVersion, String> {
-    if ready.settings.rollout_nok_difference.is_some() && VerdictWords::of(&ready.info).is_empty() {
+    if ready.settings.rollout_nok_difference.is_some() && VerdictLabels::of(&ready.info).is_empty() {
         let reason = "this model gives no verdict: define one, such as [predict.verdict], or remove this key";
         return Err(source.tell(&SettingError::new(NokDifference::KEY, reason)));
     }
@@ -348,28 +355,30 @@ fn rules(settings: &Settings, decision: &Decision) -> BatchRules {
     }
 }
 
-/// What all sessions of a version take of memory: the first what was measured, each further one that without the model's
-/// file, whose weights they share. 0 where nothing was measured.
-fn memory(tried: &ValidationResult, file_bytes: u64, sessions: u64) -> u64 {
-    let further = tried.memory_bytes.saturating_sub(file_bytes);
-    tried.memory_bytes.saturating_add(further.saturating_mul(sessions.saturating_sub(1)))
+/// Estimates the memory of all sessions of a version, or returns 0 if none was measured. Each session after the first
+/// counts without `file_bytes`, since the weights are shared.
+fn memory(validation: &ValidationResult, file_bytes: u64, sessions: u64) -> u64 {
+    let further = validation.memory_bytes.saturating_sub(file_bytes);
+    validation.memory_bytes.saturating_add(further.saturating_mul(sessions.saturating_sub(1)))
 }
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Most bytes of a file's metadata that are told to clients: the names of a thousand labels have half of that, and every
-/// member of the cluster keeps them.
-const METADATA_TOLD_MAX: usize = 64 << 10;
+/// Maximum bytes of file metadata that are exposed to clients. A thousand labels take half of this, and every cluster
+/// member stores a copy.
+const METADATA_BYTES_MAX: usize = 64 << 10;
 
-/// What the `config.pbtxt` says for clients, and as its parameter `metadata`, unless it has one, the metadata of the model's
-/// file. Ultralytics' client looks there for labels and sizes, and reads a dictionary in Python's notation, which JSON of
-/// texts alone is, too.
+/// Returns what `config.pbtxt` declares for clients, with the model file's metadata as the default of the parameter
+/// `metadata`.
+///
+/// The Ultralytics client reads labels and sizes from that parameter as a Python dictionary literal. A JSON object of
+/// strings is a valid one.
 fn declared(settings: &Settings, metadata: &BTreeMap<String, String>) -> DeclaredInfo {
     let mut declared = settings.declared.as_ref().map(DeclaredTensors::told).unwrap_or_default();
     let text = serde_json::to_string(metadata).unwrap_or_default();
-    if !metadata.is_empty() && text.len() <= METADATA_TOLD_MAX {
+    if !metadata.is_empty() && text.len() <= METADATA_BYTES_MAX {
         declared.parameters.entry("metadata".to_owned()).or_insert(text);
     }
     declared
@@ -378,7 +387,7 @@ fn declared(settings: &Settings, metadata: &BTreeMap<String, String>) -> Declare
 fn info(
     settings: &Settings,
     scanned: &ScannedModel,
-    tried: &ValidationResult,
+    validation: &ValidationResult,
     decision: &Decision,
     rules: &BatchRules,
     provider: &str,
@@ -388,7 +397,7 @@ fn info(
     EngineInfo {
         sha256: scanned.sha256.clone(),
         file_bytes: scanned.bytes,
-        memory_bytes: tried.memory_bytes,
+        memory_bytes: validation.memory_bytes,
         provider: provider.to_owned(),
         precision: String::new(),
         threads: settings.instances.threads(),

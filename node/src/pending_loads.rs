@@ -1,9 +1,9 @@
 //! Calls that wait for their model to be loaded, on a node that loads models on demand.
 //!
-//! A call for a version that is not loaded is kept whole, and the loader gets one order for all that wait for it. When
-//! the version is ready they are taken up as if they had come just now; when it cannot be loaded, those that named no
-//! version go on to the one that serves in its place, and the others are told why. One thread looks after those that wait:
-//! whose time is up, and whose caller went away. Calls of loaded models do not come here.
+//! A call for an unloaded version is parked unchanged, and the loader gets one command for all calls that wait for that
+//! version. Once it is ready, the calls are dispatched as if they had just arrived. If the load fails, calls that name
+//! no version go to the fallback version, and the others fail with the reason. One thread removes expired and cancelled
+//! calls. Calls for loaded models bypass this module.
 
 use std::{
     io,
@@ -19,13 +19,13 @@ use tokio::time::Instant;
 
 use crate::{
     demand::{ParkedCalls, WAITING_MAX},
-    loader::Order,
+    loader::Command,
     request::CALL_TIME_MAX,
     service::{NodeState, draining},
     thread_guard::ThreadGuard,
 };
 
-/// When to come again while no more may wait.
+/// The retry delay when too many calls are parked.
 const FULL_RETRY_MS: u64 = 1000;
 
 /// Calls that wait for a model to load.
@@ -41,10 +41,10 @@ struct State {
 }
 
 impl PendingLoads {
-    /// Room for at most so many calls as the node's queue holds, which they go to afterwards.
+    /// Starts the expiry thread. At most `queue_max` calls are parked, since they enter the node's queue afterwards.
     ///
     /// # Errors
-    /// The system gives no more threads.
+    /// The thread cannot be spawned.
     pub(crate) fn open(queue_max: usize, alive: ThreadGuard) -> io::Result<Arc<Self>> {
         let parked = ParkedCalls::new(queue_max.min(WAITING_MAX));
         let pending_loads = Arc::new(Self {
@@ -54,27 +54,27 @@ impl PendingLoads {
         });
         let own = Arc::clone(&pending_loads);
         thread::Builder::new().name("lineside-loads".to_owned()).spawn(move || {
-            own.look_after();
+            own.expire_calls();
             drop(alive);
         })?;
         Ok(pending_loads)
     }
 
-    /// Who takes the calls up again.
-    pub(crate) fn serves(&self, node_state: Weak<NodeState>) {
-        // Once, by the start of the node.
+    /// Sets the node that dispatches the calls after a load.
+    pub(crate) fn attach(&self, node_state: Weak<NodeState>) {
+        // Called only once, at startup.
         drop(self.node_state.set(node_state));
     }
 
-    /// Takes a call in that found this version not loaded; answers it where there is no room.
-    pub(crate) fn take_in(&self, call: Incoming, id: &VersionId, orders: &Sender<Order>) {
+    /// Parks a call until version `id` is loaded, or rejects it if a limit is reached.
+    pub(crate) fn park(&self, call: Incoming, id: &VersionId, commands: &Sender<Command>) {
         let deadline = call.deadline.unwrap_or(call.arrived + CALL_TIME_MAX);
         let mut state = self.lock();
         let refused = match state.parked.park(id, deadline, call) {
             Ok(true) => {
-                // Under the lock, so that nobody parks behind a call whose order is not given.
-                let ordered = orders.try_send(Order::Demand(id.clone()));
-                if ordered.is_ok() { Vec::new() } else { state.parked.take(id) }
+                // Sent under the lock, so that no call parks behind one whose command fails to send.
+                let sent = commands.try_send(Command::Demand(id.clone()));
+                if sent.is_ok() { Vec::new() } else { state.parked.take(id) }
             }
             Ok(false) => Vec::new(),
             Err(call) => vec![call],
@@ -86,7 +86,7 @@ impl PendingLoads {
         refused.into_iter().for_each(|call| call.reply.fail(&full, None));
     }
 
-    /// Whether anybody waits for this version, whose order is carried out now.
+    /// Returns whether any call waits for a version that is about to load.
     pub(crate) fn waits_for(&self, id: &VersionId) -> bool {
         self.lock().parked.is_awaited(id)
     }
@@ -96,24 +96,24 @@ impl PendingLoads {
         self.lock().parked.versions().find(|id| id.name == *name).cloned()
     }
 
-    /// The version is loaded, or cannot be: those who wait for it go on, or are told.
+    /// Dispatches or fails the calls that wait for `id`, after its load has finished.
     pub(crate) fn done(&self, id: &VersionId, outcome: Result<(), &Fault>) {
         let calls = self.lock().parked.take(id);
         let node_state = self.node_state.get().and_then(Weak::upgrade);
         for call in calls {
             match (outcome, &node_state) {
-                _ if call.reply.cancelled().is_set() => tell_unwanted(call),
+                _ if call.reply.cancelled().is_set() => fail_abandoned(call),
                 (Ok(()), Some(node_state)) => node_state.infer(call),
-                (Err(fault), Some(node_state)) => node_state.infer_instead(call, id, fault),
+                (Err(fault), Some(node_state)) => node_state.infer_with_fallback(call, id, fault),
                 (Err(fault), None) => call.reply.fail(fault, None),
                 (Ok(()), None) => call.reply.fail(&draining(), None),
             }
         }
     }
 
-    /// Some callers went away: their calls give up their places.
-    pub(crate) fn look(&self) {
-        // Under the lock, so that the thread either has not looked yet or waits to be woken.
+    /// Wakes the expiry thread to remove cancelled calls.
+    pub(crate) fn wake(&self) {
+        // Taking the lock ensures that the thread either has yet to check, or is waiting for the notification.
         if self.lock().parked.count() > 0 {
             self.changed.notify_all();
         }
@@ -124,7 +124,7 @@ impl PendingLoads {
         self.lock().parked.count()
     }
 
-    /// The node is leaving: who waits here is better off elsewhere.
+    /// Rejects all parked calls because the node is draining, so that they go to another node.
     pub(crate) fn clear(&self) {
         let calls = self.lock().parked.take_unwanted(Instant::now(), |_| true);
         calls.into_iter().for_each(|call| call.reply.fail(&draining(), None));
@@ -136,14 +136,14 @@ impl PendingLoads {
         self.changed.notify_all();
     }
 
-    fn look_after(&self) {
+    fn expire_calls(&self) {
         let mut state = self.lock();
         while !state.closed {
             let now = Instant::now();
             let unwanted = state.parked.take_unwanted(now, |call| call.reply.cancelled().is_set());
             if !unwanted.is_empty() {
                 drop(state);
-                unwanted.into_iter().for_each(tell_unwanted);
+                unwanted.into_iter().for_each(fail_abandoned);
                 state = self.lock();
                 continue;
             }
@@ -162,7 +162,7 @@ impl PendingLoads {
     }
 }
 
-fn tell_unwanted(call: Incoming) {
+fn fail_abandoned(call: Incoming) {
     let fault = if call.reply.cancelled().is_set() {
         Fault::new(FaultCode::Cancelled, "the caller cancelled the call while the model was being loaded")
     } else {

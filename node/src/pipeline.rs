@@ -5,8 +5,8 @@
 //! ```
 //!
 //! A loaded pipeline holds the versions that it was bound to, so a request ends with the versions that it began with,
-//! whatever is loaded or removed meanwhile. When a step's model changes, the loader binds the pipeline again and replaces
-//! it, with its response cache.
+//! whatever is loaded or removed meanwhile. When a step's model changes, the loader rebinds and replaces the pipeline,
+//! with its response cache.
 
 mod binding;
 pub(crate) mod canary;
@@ -39,24 +39,24 @@ use crate::{
 /// A pipeline with the loaded models of its steps.
 pub(crate) struct BoundPipeline {
     pub(crate) definition: Arc<Definition>,
-    /// With the versions that serve where none is named.
+    /// The binding without canary versions.
     pub(crate) stable: Arc<Binding>,
-    /// One for each step model whose new version is in a rollout and fits.
+    /// One for each step model whose new version is in a rollout and compatible.
     pub(crate) canaries: Vec<Canary>,
-    /// The rollouts whose new version does not fit, and why.
+    /// The rollouts whose new version is incompatible, and why.
     pub(crate) misfits: Vec<(Arc<RunningRollout>, String)>,
-    /// What it was bound to, for each of the definition's models.
+    /// The loads that the pipeline was bound to, for each of the definition's models.
     pub(crate) serials: Vec<StepSerials>,
     pub(crate) queue: StepQueue,
 }
 
 impl BoundPipeline {
-    /// The tasks that it serves besides its own tensors.
+    /// Returns the tasks that the pipeline serves besides raw tensors.
     pub(crate) fn tasks(&self) -> Vec<Task> {
         self.stable.plan.takes_image().then_some(Task::Predict).into_iter().collect()
     }
 
-    /// Checks a request. One of [`Task::Predict`] is the same as one with the pipeline's own tensors.
+    /// Validates a request. A [`Task::Predict`] request is treated like one with the pipeline's raw tensors.
     pub(crate) fn fit(
         &self,
         tasks: &Tasks,
@@ -82,7 +82,7 @@ impl BoundPipeline {
         tasks.fit(name, signature, params, inputs)
     }
 
-    /// Runs a request, with the new version of a step's model where it is that one's turn.
+    /// Runs a request, with the canary version of a step model if its rollout routes the request there.
     pub(crate) fn run(
         &self,
         input: &PipelineInput<'_>,
@@ -108,7 +108,7 @@ impl BoundPipeline {
     }
 }
 
-/// Wakes a worker that waits for steps, when nobody waits for its request any more.
+/// Wakes a worker that waits for steps when its request is cancelled or expires.
 pub(crate) struct StopSignal {
     sender: Sender<()>,
     pub(crate) receiver: Receiver<()>,
@@ -131,7 +131,7 @@ impl Stopper for StopSignal {
     }
 }
 
-/// A pipeline where a session is expected: in the place of each worker, and for its known answers.
+/// Adapts a pipeline to [`Session`], as each worker's placeholder and for the golden tests.
 pub(crate) struct PipelineSession {
     pub(crate) name: ModelName,
     pub(crate) binding: Arc<Binding>,
@@ -143,7 +143,7 @@ impl Session for PipelineSession {
         self.binding.plan.signature()
     }
 
-    /// A worker replaces it with one that it listens to.
+    /// Returns a placeholder, which a worker replaces with its own signal.
     fn stopper(&self) -> Arc<dyn Stopper> {
         Arc::new(StopSignal::new())
     }
@@ -167,7 +167,7 @@ impl Session for PipelineSession {
     }
 }
 
-/// The image of a request whose inputs fit the pipeline; `None` where it takes tensors.
+/// Decodes the image of a validated request. Returns `None` if the pipeline takes tensors.
 pub(crate) fn decode(binding: &Binding, inputs: &[Tensor]) -> Result<Option<Arc<DecodedImage>>, Fault> {
     let Some(tensor) = inputs.first().filter(|_| binding.plan.takes_image()) else { return Ok(None) };
     let invalid = |reason: String| Fault::new(FaultCode::InvalidParams, reason);

@@ -223,7 +223,7 @@ impl Queue {
         Ok(permit(State::Queued))
     }
 
-    /// Admits an inspection, whatever other calls wait.
+    /// Admits an inspection, regardless of other queued calls.
     pub(crate) fn admit_line(
         self: &Arc<Self>,
         model_queue: &Arc<ModelQueue>,

@@ -1,7 +1,8 @@
-//! What a change of the repository means for what is loaded.
+//! Hot reload: detects changes to the repository, and plans the resulting loads.
 //!
-//! [`plan`] is pure: what lies there, what is loaded, and what follows. [`Changes`] tells when to look: the system's own
-//! notices, or a clock where those do not arrive (NFS). It has no thread; the loader waits for both.
+//! [`plan`] is pure: it derives the next step from the repository's contents and the loaded versions. [`Changes`]
+//! schedules rescans, by file system events or, where there are none (NFS), by a timer. It has no thread; the loader
+//! waits for both.
 
 mod plan;
 
@@ -20,60 +21,59 @@ use notify::{
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-pub(crate) use plan::{KnownVersion, LoadTrigger, Situation, Step};
+pub(crate) use plan::{KnownVersion, LoadTrigger, Planner, Step};
 
-/// Longest time that changes are let go on before they are looked at all the same: a log file in the repository must not
-/// keep a model out for ever.
+/// Maximum debounce time before a rescan is forced: a log file in the repository must not block loads for ever.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 
-/// How often a watched repository is looked at without a notice: one that was moved away and replaced sends none.
-const LOOK_ANYWAY: Duration = Duration::from_secs(60);
+/// The rescan interval of a watched repository without events. Replacing the whole directory sends none.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often the repository is looked at where the system has no watch to give.
-const POLL_INSTEAD: Duration = Duration::from_secs(10);
+/// The polling interval if the repository cannot be watched.
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How soon a polled change is looked at again, to see whether it still changes.
-const POLL_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before a polled change is rescanned, to see whether it is complete.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// How often in a row a model whose files are being written is left alone at [`SETTLE_MAX`]: ten minutes, in which a slow
-/// network brings gigabytes.
-const HURRIED_MAX: u32 = 20;
+/// Maximum consecutive rescans forced by [`SETTLE_MAX`] that skip a model whose files are being written. That is ten
+/// minutes, in which a slow network transfers gigabytes.
+const FORCED_SCANS_MAX: u32 = 20;
 
-/// How the repository is looked after.
+/// How changes to the repository are picked up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ModelControl {
-    /// By the system's notices: what is changed is loaded once nothing has changed for `settle`.
+    /// Watch for file system events, and load changes once nothing has changed for `settle`.
     Watch {
-        /// How long nothing may change: a file that is being copied changes all the time.
+        /// The debounce time. A file that is being copied changes continuously.
         settle: Duration,
     },
-    /// By looking again and again; for file systems that send no notices (NFS).
+    /// Rescan periodically, for file systems that send no events (NFS).
     Poll {
-        /// The time between two looks.
+        /// The interval between scans.
         every: Duration,
     },
-    /// Only by `models.load` and `models.unload`.
+    /// Load and unload only through `models.load` and `models.unload`.
     Explicit {
-        /// What is loaded at the start; `None` is everything.
+        /// The models to load at startup; `None` loads all.
         load: Option<Vec<lineside_wire::ModelName>>,
     },
 }
 
-/// Tells when the repository may have changed.
+/// Detects when the repository may have changed.
 pub(crate) struct Changes {
     repository: PathBuf,
-    pace: Pace,
-    notices: Receiver<()>,
+    schedule: ScanSchedule,
+    events: Receiver<()>,
     watcher: Option<RecommendedWatcher>,
 }
 
 impl Changes {
-    /// Begins to look after the directory. Nothing with [`ModelControl::Explicit`].
+    /// Starts monitoring the directory, except under [`ModelControl::Explicit`].
     pub(crate) fn of(repository: &Path, control: &ModelControl, now: Instant) -> Self {
         let mut changes = Self {
             repository: repository.to_owned(),
-            pace: Pace::new(control, now),
-            notices: never(),
+            schedule: ScanSchedule::new(control, now),
+            events: never(),
             watcher: None,
         };
         if matches!(control, ModelControl::Watch { .. }) {
@@ -82,147 +82,154 @@ impl Changes {
         changes
     }
 
-    /// Sets the watch anew, on what lies at the path now.
+    /// Sets up a new watcher on the directory that is currently at the path.
     pub(crate) fn watch(&mut self, now: Instant) {
-        // One is enough: whoever hears it looks at everything.
-        let (notice, notices) = bounded(1);
-        match watcher(&self.repository, notice) {
-            Ok(watcher) => (self.watcher, self.notices) = (Some(watcher), notices),
+        // Events coalesce: a rescan covers everything.
+        let (sender, events) = bounded(1);
+        match watcher(&self.repository, sender) {
+            Ok(watcher) => (self.watcher, self.events) = (Some(watcher), events),
             Err(error) => {
                 let remedy = match error.kind {
                     ErrorKind::MaxFilesWatch => "raise fs.inotify.max_user_watches with sysctl",
                     _ => "set node.control = \"poll\", or see docs/guides/model-loading.md",
                 };
-                let every = POLL_INSTEAD;
+                let every = FALLBACK_POLL_INTERVAL;
                 warn!(%error, remedy, ?every, "the model repository cannot be watched: it is polled instead");
-                (self.watcher, self.notices) = (None, never());
-                self.pace = Pace::new(&ModelControl::Poll { every }, now);
+                (self.watcher, self.events) = (None, never());
+                self.schedule = ScanSchedule::new(&ModelControl::Poll { every }, now);
             }
         }
     }
 
-    /// Where notices arrive; none do where there is no watch.
-    pub(crate) const fn notices(&self) -> &Receiver<()> {
-        &self.notices
+    /// Returns the event channel, which never fires without a watcher.
+    pub(crate) const fn events(&self) -> &Receiver<()> {
+        &self.events
     }
 
-    /// A notice came; false when none will come any more.
-    pub(crate) fn noticed(&mut self, alive: bool, now: Instant) {
+    /// Handles an event or, if `alive` is false, the disconnection of the event channel.
+    pub(crate) fn record_event(&mut self, alive: bool, now: Instant) {
         match alive {
-            true => self.pace.noticed(now),
+            true => self.schedule.record_event(now),
             false if self.watcher.is_some() => {
                 warn!("the watch on the model repository has ended: it is set up again");
                 self.watch(now);
             }
-            false => self.notices = never(),
+            false => self.events = never(),
         }
     }
 
-    /// When the repository is to be looked at next.
+    /// Returns when the next rescan is due.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.pace.due()
+        self.schedule.due()
     }
 
-    /// The repository was looked at; whether it differed from the look before. Gives whether to act on it: a polled
-    /// change is acted on when it has come to rest.
-    pub(crate) fn looked(&mut self, differed: bool, now: Instant) -> bool {
-        self.pace.looked(differed, now)
+    /// Records a scan and whether it differed from the previous one. Returns whether to apply it: a polled change is
+    /// applied only once it is stable.
+    pub(crate) fn record_scan(&mut self, differed: bool, now: Instant) -> bool {
+        self.schedule.record_scan(differed, now)
     }
 
-    /// The repository could not be read: it may be back in a moment, and nobody will tell.
-    pub(crate) fn missed(&mut self, now: Instant) {
-        self.pace.missed(now);
+    /// Schedules an early retry after a failed scan, since no event signals that the repository is back.
+    pub(crate) fn record_failed_scan(&mut self, now: Instant) {
+        self.schedule.record_failed_scan(now);
     }
 
-    /// Another directory is at the path, and may still be filled: it is looked at again.
+    /// Schedules another scan after the directory was replaced, since it may still be filling.
     pub(crate) fn replaced(&mut self, now: Instant) {
         if self.watcher.is_some() {
             self.watch(now);
-            self.pace.noticed(now);
+            self.schedule.record_event(now);
         } else {
-            self.pace.looked(true, now);
+            self.schedule.record_scan(true, now);
         }
     }
 
-    /// Whether these files may be loaded: not while they are being written, where the look could not wait for that.
+    /// Returns whether `files` may be loaded. A forced rescan skips files that are still being written.
     pub(crate) fn may_load<'a>(&self, mut files: impl Iterator<Item = &'a Stamps>) -> bool {
-        let is_hurried = (1..=HURRIED_MAX).contains(&self.pace.hurried);
-        !is_hurried || !files.any(|files| files.were_written_within(self.pace.settle, wall_clock()))
+        let is_forced = (1..=FORCED_SCANS_MAX).contains(&self.schedule.forced_scans);
+        !is_forced || !files.any(|files| files.were_written_within(self.schedule.settle, wall_clock()))
     }
 }
 
-fn watcher(repository: &Path, notice: Sender<()>) -> notify::Result<RecommendedWatcher> {
-    let heard = move |event: notify::Result<Event>| match event {
-        // Whoever reads a model changes nothing: the loader itself does.
+fn watcher(repository: &Path, sender: Sender<()>) -> notify::Result<RecommendedWatcher> {
+    let handler = move |event: notify::Result<Event>| match event {
+        // Reads change nothing, and the loader itself causes them.
         Ok(Event { kind: EventKind::Access(kind), .. }) if kind != AccessKind::Close(AccessMode::Write) => {}
         Ok(event) => {
             debug!(?event, "the repository changed");
-            // Full: the notice that waits is as good.
-            let _full = notice.try_send(());
+            // If the channel is full, an event is already pending.
+            let _full = sender.try_send(());
         }
-        // Some notices may be lost: look.
+        // Events may have been lost, so rescan.
         Err(error) => {
             debug!(%error, "a file system event was lost");
-            let _full = notice.try_send(());
+            let _full = sender.try_send(());
         }
     };
     let root = std::fs::canonicalize(repository).map_err(notify::Error::io)?;
-    let mut watcher = RecommendedWatcher::new(heard, Config::default().with_follow_symlinks(false))?;
+    let mut watcher = RecommendedWatcher::new(handler, Config::default().with_follow_symlinks(false))?;
     watcher.watch(&root, RecursiveMode::Recursive)?;
     Ok(watcher)
 }
 
-/// Decides when the repository is looked at. Pure.
+/// Decides when the repository is rescanned. Pure.
 #[derive(Clone, Copy, Debug)]
-struct Pace {
-    /// How long nothing may change after a notice.
+struct ScanSchedule {
+    /// The debounce time after an event.
     settle: Duration,
-    /// How often to look without one; `None`: never.
+    /// The rescan interval without events; `None` means never.
     every: Option<Duration>,
-    /// Whether a change is acted on only when the next look finds no other.
-    twice: bool,
-    /// The first and the last notice since the last look.
-    noticed: Option<(Instant, Instant)>,
+    /// Whether a change is applied only once the next scan finds no further change.
+    needs_confirmation: bool,
+    /// The times of the first and last event since the previous scan.
+    pending: Option<(Instant, Instant)>,
     next: Option<Instant>,
-    /// Looks in a row for which changes did not come to rest.
-    hurried: u32,
+    /// The number of consecutive scans that were forced before changes had settled.
+    forced_scans: u32,
 }
 
-impl Pace {
+impl ScanSchedule {
     fn new(control: &ModelControl, now: Instant) -> Self {
-        let (settle, every, twice) = match control {
-            ModelControl::Watch { settle } => (*settle, Some(LOOK_ANYWAY), false),
+        let (settle, every, needs_confirmation) = match control {
+            ModelControl::Watch { settle } => (*settle, Some(RESCAN_INTERVAL), false),
             ModelControl::Poll { every } => (Duration::ZERO, Some(*every), true),
             ModelControl::Explicit { .. } => (Duration::ZERO, None, false),
         };
-        Self { settle, every, twice, noticed: None, next: every.map(|every| now + every), hurried: 0 }
+        Self {
+            settle,
+            every,
+            needs_confirmation,
+            pending: None,
+            next: every.map(|every| now + every),
+            forced_scans: 0,
+        }
     }
 
-    fn noticed(&mut self, now: Instant) {
-        let (first, _) = self.noticed.unwrap_or((now, now));
-        self.noticed = Some((first, now));
+    fn record_event(&mut self, now: Instant) {
+        let (first, _) = self.pending.unwrap_or((now, now));
+        self.pending = Some((first, now));
     }
 
     fn due(&self) -> Option<Instant> {
-        match self.noticed {
+        match self.pending {
             Some((first, last)) => Some((last + self.settle).min(first + SETTLE_MAX)),
             None => self.next,
         }
     }
 
-    fn looked(&mut self, differed: bool, now: Instant) -> bool {
-        let is_hurried = self.noticed.is_some_and(|(_, last)| now < last + self.settle);
-        self.hurried = if is_hurried { self.hurried.saturating_add(1) } else { 0 };
-        // What was left alone is looked at again.
-        self.noticed = is_hurried.then_some((now, now));
-        let restless = self.twice && differed;
-        self.next = self.every.map(|every| now + if restless { every.min(POLL_AGAIN) } else { every });
-        !restless
+    fn record_scan(&mut self, differed: bool, now: Instant) -> bool {
+        let is_forced = self.pending.is_some_and(|(_, last)| now < last + self.settle);
+        self.forced_scans = if is_forced { self.forced_scans.saturating_add(1) } else { 0 };
+        // Schedule another scan for the files that this one skips.
+        self.pending = is_forced.then_some((now, now));
+        let is_unstable = self.needs_confirmation && differed;
+        self.next = self.every.map(|every| now + if is_unstable { every.min(RECHECK_DELAY) } else { every });
+        !is_unstable
     }
 
-    fn missed(&mut self, now: Instant) {
-        self.noticed = None;
-        self.next = self.every.map(|every| now + every.min(POLL_AGAIN));
+    fn record_failed_scan(&mut self, now: Instant) {
+        self.pending = None;
+        self.next = self.every.map(|every| now + every.min(RECHECK_DELAY));
     }
 }
 
@@ -237,58 +244,58 @@ mod tests {
     #[test]
     fn a_change_is_looked_at_when_it_has_come_to_rest() {
         let start = Instant::now();
-        let mut pace = Pace::new(&ModelControl::Watch { settle: s(1) }, start);
-        assert_eq!(pace.due(), Some(start + LOOK_ANYWAY));
-        pace.noticed(start + s(5));
-        pace.noticed(start + s(6));
-        assert_eq!(pace.due(), Some(start + s(7)));
-        assert!(pace.looked(true, start + s(7)));
-        assert_eq!(pace.due(), Some(start + s(7) + LOOK_ANYWAY));
-        (0..100).for_each(|second| pace.noticed(start + s(10 + second)));
-        assert_eq!(pace.due(), Some(start + s(10) + SETTLE_MAX), "not for ever");
+        let mut schedule = ScanSchedule::new(&ModelControl::Watch { settle: s(1) }, start);
+        assert_eq!(schedule.due(), Some(start + RESCAN_INTERVAL));
+        schedule.record_event(start + s(5));
+        schedule.record_event(start + s(6));
+        assert_eq!(schedule.due(), Some(start + s(7)));
+        assert!(schedule.record_scan(true, start + s(7)));
+        assert_eq!(schedule.due(), Some(start + s(7) + RESCAN_INTERVAL));
+        (0..100).for_each(|second| schedule.record_event(start + s(10 + second)));
+        assert_eq!(schedule.due(), Some(start + s(10) + SETTLE_MAX), "not for ever");
     }
 
     #[test]
     fn a_look_that_could_not_wait_is_followed_by_another() {
         let start = Instant::now();
-        let mut pace = Pace::new(&ModelControl::Watch { settle: s(1) }, start);
-        for hurried in 1..=3 {
-            let now = start + s(u64::from(hurried) * 30);
-            pace.noticed(now);
-            assert!(pace.looked(true, now));
-            assert_eq!((pace.hurried, pace.due()), (hurried, Some(now + s(1))));
+        let mut schedule = ScanSchedule::new(&ModelControl::Watch { settle: s(1) }, start);
+        for forced_scans in 1..=3 {
+            let now = start + s(u64::from(forced_scans) * 30);
+            schedule.record_event(now);
+            assert!(schedule.record_scan(true, now));
+            assert_eq!((schedule.forced_scans, schedule.due()), (forced_scans, Some(now + s(1))));
         }
-        assert!(pace.looked(true, start + s(91)));
-        assert_eq!((pace.hurried, pace.due()), (0, Some(start + s(91) + LOOK_ANYWAY)));
+        assert!(schedule.record_scan(true, start + s(91)));
+        assert_eq!((schedule.forced_scans, schedule.due()), (0, Some(start + s(91) + RESCAN_INTERVAL)));
     }
 
     #[test]
     fn a_repository_that_is_gone_is_soon_looked_for() {
         let start = Instant::now();
-        let mut pace = Pace::new(&ModelControl::Watch { settle: s(1) }, start);
-        pace.missed(start);
-        assert_eq!(pace.due(), Some(start + POLL_AGAIN));
-        let mut never = Pace::new(&ModelControl::Explicit { load: None }, start);
-        never.missed(start);
+        let mut schedule = ScanSchedule::new(&ModelControl::Watch { settle: s(1) }, start);
+        schedule.record_failed_scan(start);
+        assert_eq!(schedule.due(), Some(start + RECHECK_DELAY));
+        let mut never = ScanSchedule::new(&ModelControl::Explicit { load: None }, start);
+        never.record_failed_scan(start);
         assert_eq!(never.due(), None);
     }
 
     #[test]
     fn a_polled_change_is_looked_at_twice() {
         let start = Instant::now();
-        let mut pace = Pace::new(&ModelControl::Poll { every: s(5) }, start);
-        assert_eq!(pace.due(), Some(start + s(5)));
-        assert!(!pace.looked(true, start + s(5)));
-        assert_eq!(pace.due(), Some(start + s(5) + POLL_AGAIN));
-        assert!(pace.looked(false, start + s(6)));
-        assert_eq!(pace.due(), Some(start + s(11)));
+        let mut schedule = ScanSchedule::new(&ModelControl::Poll { every: s(5) }, start);
+        assert_eq!(schedule.due(), Some(start + s(5)));
+        assert!(!schedule.record_scan(true, start + s(5)));
+        assert_eq!(schedule.due(), Some(start + s(5) + RECHECK_DELAY));
+        assert!(schedule.record_scan(false, start + s(6)));
+        assert_eq!(schedule.due(), Some(start + s(11)));
     }
 
     #[test]
     fn without_notices_and_clock_nobody_looks() {
         let changes = Changes::of(Path::new("."), &ModelControl::Explicit { load: None }, Instant::now());
         assert_eq!(changes.due(), None);
-        assert!(changes.watcher.is_none() && changes.notices().is_empty());
+        assert!(changes.watcher.is_none() && changes.events().is_empty());
     }
 
     #[test]
@@ -300,8 +307,8 @@ mod tests {
         let changes = Changes::of(home.path(), &control, Instant::now());
         assert!(changes.watcher.is_some());
         std::fs::read(home.path().join("weld/1/model.onnx")).unwrap();
-        assert!(changes.notices().recv_timeout(Duration::from_millis(200)).is_err());
+        assert!(changes.events().recv_timeout(Duration::from_millis(200)).is_err());
         std::fs::write(home.path().join("weld/1/model.onnx"), "y").unwrap();
-        assert!(changes.notices().recv_timeout(lineside_testing::PATIENCE).is_ok());
+        assert!(changes.events().recv_timeout(lineside_testing::PATIENCE).is_ok());
     }
 }

@@ -11,18 +11,18 @@ use lineside_wire::{
 };
 use tokio::sync::oneshot;
 
-/// What a node says to an inference of its own process.
+/// The response to an in-process inference.
 #[derive(Debug)]
 pub struct Inferred {
-    /// Model, version, outputs.
+    /// The model, version and output headers.
     pub result: InferResult,
-    /// The outputs' bytes, each where a received payload would have it.
+    /// The outputs' bytes, laid out as in a received payload.
     pub payload: Bytes,
-    /// How long it took, and how much there is to do.
+    /// The call's timings and the node's load.
     pub report: RunReport,
 }
 
-/// Why an inference brought nothing back, and how much there is to do.
+/// The fault of a failed inference, with the node's load if available.
 pub type Failed = (Fault, Option<RunReport>);
 
 /// Where the response to an inference goes.
@@ -30,17 +30,17 @@ pub type Failed = (Fault, Option<RunReport>);
 pub(crate) enum Reply {
     /// To a peer.
     Peer(Responder),
-    /// To a caller in this process, who cancels by this flag.
-    Here(oneshot::Sender<Result<Inferred, Failed>>, Cancelled),
+    /// To a caller in this process, with its cancellation flag.
+    InProcess(oneshot::Sender<Result<Inferred, Failed>>, Cancelled),
     /// To a rollout, which compares versions, or to the pipeline whose step it is.
     Internal(Box<dyn ReplySink>),
 }
 
-/// A part of the node that takes a response in place of the caller.
+/// A component of the node that receives a response in place of the caller.
 pub(crate) trait ReplySink: Debug + Send {
     fn cancelled(&self) -> Cancelled;
 
-    /// Notes what borrowed cores took off the run.
+    /// Records the run time that borrowed cores saved.
     fn set_saved(&mut self, saved: SavedTime);
 
     fn answer(self: Box<Self>, result: InferResult, report: RunReport, payload: PayloadBuilder);
@@ -55,43 +55,43 @@ impl From<Responder> for Reply {
 }
 
 impl Reply {
-    /// The flag that is set when the caller goes away or cancels.
+    /// The flag that is set when the caller disconnects or cancels.
     pub(crate) fn cancelled(&self) -> Cancelled {
         match self {
             Self::Peer(responder) => responder.cancelled(),
-            Self::Here(_, cancelled) => cancelled.clone(),
+            Self::InProcess(_, cancelled) => cancelled.clone(),
             Self::Internal(reply) => reply.cancelled(),
         }
     }
 
-    /// Answers with outputs.
+    /// Responds with outputs.
     pub(crate) fn answer(self, result: InferResult, report: RunReport, payload: PayloadBuilder) {
         match self {
             Self::Peer(responder) => responder.answer(&result, Some(&report), payload),
-            Self::Here(caller, _) => {
+            Self::InProcess(caller, _) => {
                 let outcome = match Limits::default().check_payload(payload.length()) {
-                    Ok(()) => Ok(Inferred { result, payload: whole(payload), report }),
+                    Ok(()) => Ok(Inferred { result, payload: contiguous(payload), report }),
                     Err(refusal) => Err((Fault { executed: Executed::Yes, ..refusal.into() }, None)),
                 };
-                // Fails only when the caller went away meanwhile.
+                // Fails only if the caller has dropped the call.
                 drop(caller.send(outcome));
             }
             Self::Internal(reply) => reply.answer(result, report, payload),
         }
     }
 
-    /// Answers with a fault.
+    /// Responds with a fault.
     pub(crate) fn fail(self, fault: &Fault, report: Option<&RunReport>) {
         match self {
             Self::Peer(responder) => responder.fail(fault, report),
-            Self::Here(caller, _) => drop(caller.send(Err((fault.clone(), report.cloned())))),
+            Self::InProcess(caller, _) => drop(caller.send(Err((fault.clone(), report.cloned())))),
             Self::Internal(reply) => reply.fail(fault, report),
         }
     }
 }
 
-/// Divides the outputs of a run into those that are sent and the response's parameters. A prediction's parameters also say
-/// what computed it, for its record.
+/// Divides the outputs of a run into those that are sent and the response's parameters. A prediction's parameters also
+/// identify what computed it, for its record.
 pub(crate) fn response_parts<'a>(
     outputs: &'a [Tensor],
     execution: Option<&ExecutionInfo>,
@@ -105,19 +105,19 @@ pub(crate) fn response_parts<'a>(
     (outputs, parameters)
 }
 
-/// A payload in one piece. That of a single output is one already.
-pub(crate) fn whole(payload: PayloadBuilder) -> Bytes {
+/// Converts a payload into one contiguous buffer. A single output is not copied.
+pub(crate) fn contiguous(payload: PayloadBuilder) -> Bytes {
     let length = payload.length();
     let mut chunks = payload.into_chunks();
     match chunks.len() {
         0 => BytesMut::new().freeze(),
         1 => chunks.swap_remove(0),
         _ => {
-            let mut whole = AlignedBuffer::with_length(length);
+            let mut contiguous = AlignedBuffer::with_length(length);
             for chunk in chunks {
-                whole.fill(&chunk);
+                contiguous.fill(&chunk);
             }
-            whole.freeze()
+            contiguous.freeze()
         }
     }
 }
@@ -125,7 +125,7 @@ pub(crate) fn whole(payload: PayloadBuilder) -> Bytes {
 /// How much longer a request would have taken on one core.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SavedTime {
-    /// Too little for a model whose time depends on the data.
+    /// An underestimate for a model whose run time depends on the data.
     pub(crate) estimate: Duration,
     pub(crate) at_most: Duration,
 }

@@ -8,30 +8,30 @@ use tokio::time::Instant;
 
 use crate::{cache::CacheKey, queue::Permit, reply::Reply, sequence::Step, tensor_batch};
 
-/// A request that was accepted and waits for a session. Dropped without a response, its caller is told so.
+/// An admitted request that waits for a session. If it is dropped without a response, its caller gets an error.
 pub(crate) struct QueuedRequest {
     pub(crate) request: Request,
-    /// What it does with its sequence.
+    /// The request's step in its sequence, for a stateful model.
     pub(crate) step: Option<Step>,
-    /// Where its response is kept.
+    /// The key to cache the response under.
     pub(crate) cache_key: Option<CacheKey>,
-    /// Of a request to a pipeline.
+    /// `Some` for a request to a pipeline.
     pub(crate) pipeline: Option<Box<PipelineParams>>,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
     pub(crate) reply: Reply,
-    /// Last, so that it is given up after the response: an idle node has answered everybody.
+    /// Declared last, so that it is released after the response: an idle node has responded to every call.
     pub(crate) permit: Permit,
 }
 
 /// What a worker needs of a pipeline's request besides its tensors.
 pub(crate) struct PipelineParams {
     pub(crate) params: InferParams,
-    /// An earlier attempt failed, so this one is kept from new versions.
+    /// Whether an earlier attempt failed. Retries are not routed to canaries.
     pub(crate) is_retry: bool,
 }
 
-/// Time for a call whose caller set no deadline: nothing waits for ever.
+/// The timeout of a call without a deadline, so that nothing waits for ever.
 pub(crate) const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) const fn rows(request: &Request) -> u64 {
@@ -41,7 +41,7 @@ pub(crate) const fn rows(request: &Request) -> u64 {
     }
 }
 
-/// What requests must share to run together; `None` where a request is no plain tensors.
+/// Returns the shape that the requests of a batch must share, or `None` for a task request.
 pub(crate) fn shape(request: &Request, rows_max: u32) -> Option<Arc<[u64]>> {
     let Request::Tensors { fitting, .. } = request else { return None };
     tensor_batch::row_shape(&fitting.inputs, u64::from(rows_max))

@@ -1,14 +1,14 @@
-//! New versions that prove themselves beside the one before.
+//! Canary rollouts: a new version is compared with the previous one on live traffic.
 //!
 //! ```text
 //!   loader: a version with `rollout` in its settings is loaded ─► begin: both serve
-//!   a call that names no version ─► route ─► the old one, or the new one ─► reply: how did it do? ─► decision
-//!   loader: it is decided, here or on another node ─► the loser is unloaded
+//!   a call that names no version ─► route ─► stable or canary ─► reply: record the outcome ─► decision
+//!   loader: a decision, here or on another node ─► the loser is unloaded
 //! ```
 //!
-//! Each node decides by the calls that it sees, and tells the others what came of it; a word about the same files and settings
-//! holds for all of them. So nobody coordinates, a node alone needs nobody, and a version that fails on one node is gone from
-//! all a moment later. What was decided outlives a restart.
+//! Each node decides from its own calls and reports the result, which applies to all nodes with the same files and
+//! settings. So there is no coordinator, a single node works on its own, and a version that fails on one node is rolled
+//! back on all moments later. Decisions persist across restarts.
 
 pub(crate) mod decision;
 mod nok_share;
@@ -39,74 +39,75 @@ use self::decision::{Decision, Rollout};
 use crate::statistics::now_ms;
 
 pub(crate) use decision::{Route, Side};
-use verdicts::VerdictWords;
+use verdicts::VerdictLabels;
 
-/// Most versions of which it is known how they did. A node has some models, and of each the last few matter.
+/// Maximum number of recorded rollouts. A node has a few models, and only the last few versions of each matter.
 const KNOWN_MAX: usize = 256;
 
-/// When a version has proved itself, for the others: where it went back on any node, that counts more, and what a person orders
-/// counts more than both.
-const PROVED_AT_MS: u64 = 1;
+/// The timestamp of an automatic promotion. It is minimal, so that a rollback on any node takes precedence. An
+/// operator's command overrides both.
+const PROMOTED_AT_MS: u64 = 1;
 
-/// Longest file that is read: all that is known, and as much again.
+/// Maximum size of the state file: twice that of a full list.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a version does not serve that a person has taken back.
+/// The reason listed for a version whose rollout an operator aborted.
 pub(crate) const ABORTED: &str = "taken back on request: `lineside rollout promote` has it take over";
 
-/// Why a version does not serve whose rollout a newer version ended.
+/// The reason listed for a version whose rollout a newer version superseded.
 pub(crate) const SUPERSEDED: &str = "a newer version came before its rollout had ended";
 
-/// What another node says of a version.
+/// Another node's report on a rollout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RolloutWord {
-    /// The node's name for people.
+    /// The reporting node's display name.
     pub member: String,
     /// The model.
     pub name: ModelName,
     /// The new version.
     pub version: ModelVersion,
-    /// How it does there.
+    /// The rollout's state on the reporting node.
     pub info: RolloutInfo,
 }
 
-/// A version that proves itself here, or did.
+/// The record of a current or past rollout on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownRollout {
     pub(crate) name: ModelName,
     pub(crate) version: ModelVersion,
-    /// Its files as they were, for the next start.
+    /// A digest of the version's file stamps, to recognise it after a restart.
     pub(crate) files: String,
     pub(crate) info: RolloutInfo,
 }
 
 impl KnownRollout {
-    /// Whether it took over with none to compare it with: only others can say how it does. Nobody is told of it.
+    /// Returns whether the version took over without a baseline, so that only other nodes can evaluate it. Such a
+    /// record is not reported.
     fn is_untried(&self) -> bool {
         self.info.state == RolloutState::Proved && self.info.at_ms == 0
     }
 }
 
-/// A version that begins to prove itself.
+/// The parameters of a new rollout.
 pub(crate) struct NewRollout<'a> {
     pub(crate) id: &'a VersionId,
     pub(crate) from: ModelVersion,
     pub(crate) steps: &'a RolloutSteps,
-    /// The limit, and the words of the old and of the new version.
-    pub(crate) nok: Option<(NokDifference, [VerdictWords; 2])>,
+    /// The limit on the NOK share difference, and the verdict labels of the old and the new version.
+    pub(crate) nok: Option<(NokDifference, [VerdictLabels; 2])>,
     pub(crate) files: String,
     pub(crate) content: String,
 }
 
-/// A version that proves itself now.
+/// A rollout in progress.
 #[derive(Debug)]
 pub(crate) struct RunningRollout {
     pub(crate) id: VersionId,
     pub(crate) from: ModelVersion,
     rollout: Mutex<Rollout>,
-    /// Of the old and of the new version; `None` where verdicts are not compared.
-    words: Option<[VerdictWords; 2]>,
-    pub(crate) verdict: OnceLock<Decision>,
+    /// The verdict labels of the old and the new version; `None` if verdicts are not compared.
+    labels: Option<[VerdictLabels; 2]>,
+    pub(crate) decision: OnceLock<Decision>,
     changed: Sender<()>,
 }
 
@@ -115,33 +116,33 @@ impl RunningRollout {
         self.rollout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes something that has happened, and decides what follows from it.
-    pub(crate) fn note(&self, event: impl FnOnce(&mut Rollout)) {
-        let verdict = {
+    /// Applies `event` to the rollout, and evaluates it.
+    pub(crate) fn update(&self, event: impl FnOnce(&mut Rollout)) {
+        let decision = {
             let mut rollout = self.lock();
             event(&mut rollout);
-            rollout.look(Instant::now())
+            rollout.poll(Instant::now())
         };
-        if let Some(verdict) = verdict {
-            self.end(verdict);
+        if let Some(decision) = decision {
+            self.end(decision);
         }
     }
 
-    /// Counts the verdicts of an answer, which is then noted. `outputs` is called only where verdicts are compared.
+    /// Counts the verdicts of a response before it is recorded. `outputs` is called only if verdicts are compared.
     pub(crate) fn count_verdicts<T: AsRef<[Tensor]>>(&self, side: Side, outputs: impl FnOnce() -> T) {
-        let Some([stable, candidate]) = &self.words else { return };
+        let Some([stable, candidate]) = &self.labels else { return };
         let counts = if side == Side::Stable { stable } else { candidate }.count(outputs().as_ref());
-        self.lock().judged(side, counts);
+        self.lock().record_verdicts(side, counts);
     }
 
-    /// The new version does not serve here any more: the one before takes all calls.
+    /// Rolls back because the new version can no longer serve here. The previous version takes all calls.
     pub(crate) fn stopped(&self, reason: String) {
         self.end(Decision::RollBack(reason));
     }
 
-    fn end(&self, verdict: Decision) {
-        // The first word counts; the loader does the rest.
-        if self.verdict.set(verdict).is_ok() {
+    fn end(&self, decision: Decision) {
+        // The first decision wins, and the loader applies it.
+        if self.decision.set(decision).is_ok() {
             let _full = self.changed.try_send(());
         }
     }
@@ -152,15 +153,15 @@ pub(crate) struct Rollouts {
     running: ArcSwap<BTreeMap<ModelName, Arc<RunningRollout>>>,
     known: Mutex<Known>,
     changed: Sender<()>,
-    /// `None` keeps nothing for the next start.
+    /// The state file; `None` disables persistence.
     file: Option<PathBuf>,
 }
 
 #[derive(Default)]
 struct Known {
     rollouts: Vec<KnownRollout>,
-    /// What the others say now; `None` before the first word.
-    heard: Option<Vec<RolloutWord>>,
+    /// The other nodes' current reports; `None` before the first update.
+    peer_reports: Option<Vec<RolloutWord>>,
 }
 
 impl Known {
@@ -168,7 +169,7 @@ impl Known {
         self.rollouts.iter_mut().find(|known| known.name == id.name && known.version == id.version)
     }
 
-    /// Takes the place of what was known of the version. Where there are too many, one goes that says little.
+    /// Replaces a version's record. If the list is full, evicts an untried record, or else the oldest.
     fn put(&mut self, new: KnownRollout) {
         self.rollouts.retain(|other| other.name != new.name || other.version != new.version);
         if self.rollouts.len() >= KNOWN_MAX {
@@ -178,21 +179,21 @@ impl Known {
         self.rollouts.push(new);
     }
 
-    /// The last word of the others on a content.
-    fn word(&self, id: &VersionId, content: &str) -> Option<&RolloutWord> {
-        let words = self.heard.iter().flatten().filter(|word| {
-            word.name == id.name
-                && word.version == id.version
-                && word.info.content == content
-                && word.info.state != RolloutState::Running
+    /// Returns the other nodes' latest decision on a version with this `content`.
+    fn latest_decision(&self, id: &VersionId, content: &str) -> Option<&RolloutWord> {
+        let reports = self.peer_reports.iter().flatten().filter(|report| {
+            report.name == id.name
+                && report.version == id.version
+                && report.info.content == content
+                && report.info.state != RolloutState::Running
         });
-        // In the same millisecond the careful one counts, for everybody alike.
-        words.max_by_key(|word| (word.info.at_ms, word.info.state == RolloutState::Back))
+        // A rollback wins a tie, on every node alike.
+        reports.max_by_key(|report| (report.info.at_ms, report.info.state == RolloutState::Back))
     }
 }
 
 impl Rollouts {
-    /// Reads what the last run has left. `changed` is told that the loader has something to do.
+    /// Reads the persisted rollouts. `changed` wakes the loader after a decision.
     pub(crate) fn open(file: Option<PathBuf>, changed: Sender<()>) -> Arc<Self> {
         let read = |file: &PathBuf| match disk::read(file, FILE_BYTES_MAX) {
             Ok(bytes) => bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()),
@@ -204,7 +205,7 @@ impl Rollouts {
         let rollouts = file.as_ref().and_then(read).unwrap_or_default();
         Arc::new(Self {
             running: ArcSwap::default(),
-            known: Mutex::new(Known { rollouts, heard: None }),
+            known: Mutex::new(Known { rollouts, peer_reports: None }),
             changed,
             file,
         })
@@ -228,53 +229,52 @@ impl Rollouts {
         self.running.load().get(name).cloned()
     }
 
-    /// Whether there is any.
     pub(crate) fn is_any_running(&self) -> bool {
         !self.running.load().is_empty()
     }
 
-    /// The models and versions of those that there are.
+    /// Returns the model and canary version of each rollout in progress.
     pub(crate) fn all_running(&self) -> Vec<(ModelName, ModelVersion)> {
         self.running.load().iter().map(|(name, running)| (name.clone(), running.id.version)).collect()
     }
 
-    /// Whether a version is one of two that are compared now.
+    /// Returns whether a version is either side of a rollout in progress.
     pub(crate) fn compares(&self, id: &VersionId) -> bool {
         let running = self.running(&id.name);
         running.is_some_and(|running| [running.from, running.id.version].contains(&id.version))
     }
 
-    /// What is known of all versions that proved themselves here, or did not.
+    /// Returns the records of all current and past rollouts.
     pub(crate) fn known(&self) -> Vec<KnownRollout> {
         self.lock().rollouts.clone()
     }
 
-    /// Whether a version with these files, or this content elsewhere, has proved itself.
-    pub(crate) fn has_proved(&self, id: &VersionId, files: &str, content: &str) -> bool {
+    /// Returns whether a version was promoted here with these `files`, or on another node with this `content`.
+    pub(crate) fn is_promoted(&self, id: &VersionId, files: &str, content: &str) -> bool {
         let mut known = self.lock();
         if let Some(own) = known.of(id).filter(|own| own.files == files && !own.is_untried()) {
             return own.info.state == RolloutState::Proved;
         }
-        known.word(id, content).is_some_and(|word| word.info.state == RolloutState::Proved)
+        known.latest_decision(id, content).is_some_and(|report| report.info.state == RolloutState::Proved)
     }
 
-    /// A version begins to prove itself; what was known of it before is forgotten.
+    /// Starts a rollout, and replaces any earlier record of the version.
     pub(crate) fn begin(&self, NewRollout { id, from, steps, nok, files, content }: NewRollout<'_>) {
-        let (limit, words) = nok.unzip();
+        let (limit, labels) = nok.unzip();
         let mut known = self.lock();
-        let lacking = known.heard.is_none().then(Vec::new);
+        let lacking = known.peer_reports.is_none().then(Vec::new);
         let running = Arc::new(RunningRollout {
             id: id.clone(),
             from,
             rollout: Mutex::new(Rollout::new(steps, lacking, Instant::now()).with_nok_limit(limit)),
-            words,
-            verdict: OnceLock::new(),
+            labels,
+            decision: OnceLock::new(),
             changed: self.changed.clone(),
         });
-        let word = known.word(id, &content).cloned();
-        // Any word of others is later than none.
+        let report = known.latest_decision(id, &content).cloned();
+        // With a timestamp of 0, any other node's decision takes precedence.
         let info = RolloutInfo { state: RolloutState::Running, from, content, at_ms: 0, reason: None };
-        // Of one model, one version proves itself. One that a newer version ends never has, and must not return with an abort.
+        // A model has one canary at a time. A superseded one was never promoted, so an abort must not bring it back.
         let is_superseded = |other: &&mut KnownRollout| {
             other.name == id.name && other.version < id.version && other.info.state == RolloutState::Running
         };
@@ -294,28 +294,28 @@ impl Rollouts {
             all
         });
         info!(model = %id.name, version = %id.version, %from, "canary started");
-        if let Some(word) = word {
-            self.take(&word);
+        if let Some(report) = report {
+            self.adopt(&report);
         }
     }
 
-    /// A version took over with none to compare it with. It goes back all the same where others say that it is worse.
+    /// Records that a version took over without a baseline. Another node's rollback still applies to it.
     pub(crate) fn took_over(&self, id: &VersionId, files: String, content: String) {
         let mut known = self.lock();
-        let word = known.word(id, &content).cloned();
+        let report = known.latest_decision(id, &content).cloned();
         let VersionId { name, version } = id.clone();
-        // There is no version before; a word of others names theirs.
+        // There is no previous version for `from`; another node's report supplies its own.
         let info =
             RolloutInfo { state: RolloutState::Proved, from: version, content, at_ms: 0, reason: None };
         known.put(KnownRollout { name, version, files, info });
         drop(known);
-        if let Some(word) = word {
-            self.take(&word);
+        if let Some(report) = report {
+            self.adopt(&report);
         }
     }
 
-    /// The version before serves no longer: the new one takes over without having proved itself.
-    pub(crate) fn go_on_alone(&self, id: &VersionId) {
+    /// Promotes a canary without a comparison, because the previous version no longer serves.
+    pub(crate) fn promote_without_baseline(&self, id: &VersionId) {
         let mut known = self.lock();
         let Some(own) = known.of(id).filter(|own| own.info.state == RolloutState::Running) else { return };
         own.info.state = RolloutState::Proved;
@@ -323,7 +323,7 @@ impl Rollouts {
         self.save(&known);
     }
 
-    /// A version took over without a rollout, or is gone.
+    /// Deletes the record of a version that took over without a rollout, or was removed.
     pub(crate) fn forget(&self, id: &VersionId) {
         let mut known = self.lock();
         let before = known.rollouts.len();
@@ -333,7 +333,7 @@ impl Rollouts {
         }
     }
 
-    /// Takes the rollout of a model off the list; gives it.
+    /// Removes and returns a model's rollout in progress.
     pub(crate) fn remove(&self, name: &ModelName) -> Option<Arc<RunningRollout>> {
         let before = self.running.rcu(|all| {
             let mut all = BTreeMap::clone(all);
@@ -343,19 +343,19 @@ impl Rollouts {
         before.get(name).cloned()
     }
 
-    /// Lets time pass, and writes down what has been decided since.
-    pub(crate) fn look(&self) {
+    /// Advances the rollouts' timers, and persists new decisions.
+    pub(crate) fn poll(&self) {
         for running in self.running.load().values() {
-            running.note(|_| ());
-            let Some(verdict) = running.verdict.get() else { continue };
+            running.update(|_| ());
+            let Some(decision) = running.decision.get() else { continue };
             let mut known = self.lock();
             let Some(own) = known.of(&running.id).filter(|own| own.info.state == RolloutState::Running)
             else {
                 continue;
             };
             let VersionId { name, version } = &running.id;
-            let (state, reason, at_ms) = match verdict {
-                Decision::Promote => (RolloutState::Proved, None, PROVED_AT_MS),
+            let (state, reason, at_ms) = match decision {
+                Decision::Promote => (RolloutState::Proved, None, PROMOTED_AT_MS),
                 Decision::RollBack(reason) => (RolloutState::Back, Some(reason.clone()), now_ms()),
             };
             match &reason {
@@ -367,47 +367,51 @@ impl Rollouts {
         }
     }
 
-    /// Takes what the other nodes say now, and which of them have yet to load a version that proves itself here.
-    pub(crate) fn hear(&self, words: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
-        self.lock().heard = Some(words.to_vec());
+    /// Applies the other nodes' current reports. `lacking` names the nodes that have yet to load each canary.
+    pub(crate) fn apply_reports(&self, reports: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
+        self.lock().peer_reports = Some(reports.to_vec());
         for running in self.running.load().values() {
             let of_model = lacking.iter().find(|(name, _)| *name == running.id.name);
-            running
-                .note(|rollout| rollout.heard(of_model.map(|(_, names)| names.clone()).unwrap_or_default()));
+            running.update(|rollout| {
+                rollout.set_lacking(of_model.map(|(_, names)| names.clone()).unwrap_or_default())
+            });
         }
-        words.iter().filter(|word| word.info.state != RolloutState::Running).for_each(|word| self.take(word));
+        reports
+            .iter()
+            .filter(|report| report.info.state != RolloutState::Running)
+            .for_each(|report| self.adopt(report));
     }
 
-    /// Follows another node, where its word is later than what is known here.
-    fn take(&self, word: &RolloutWord) {
-        let id = VersionId { name: word.name.clone(), version: word.version };
+    /// Adopts another node's decision if it is newer than the local record.
+    fn adopt(&self, report: &RolloutWord) {
+        let id = VersionId { name: report.name.clone(), version: report.version };
         let mut known = self.lock();
         let is_later = |own: &&mut KnownRollout| {
             let rank = |info: &RolloutInfo| (info.at_ms, info.state == RolloutState::Back);
-            own.info.content == word.info.content && rank(&own.info) < rank(&word.info)
+            own.info.content == report.info.content && rank(&own.info) < rank(&report.info)
         };
         let Some(own) = known.of(&id).filter(is_later) else { return };
-        info!(model = %id.name, version = %id.version, by = word.member, state = word.info.state.as_str(), "follows");
-        own.info = word.info.clone();
-        self.decided(&id, &word.info);
+        info!(model = %id.name, version = %id.version, by = report.member, state = report.info.state.as_str(), "follows");
+        own.info = report.info.clone();
+        self.decided(&id, &report.info);
         self.save(&known);
     }
 
-    /// Has calls go where they belong from now on, and the loader do the rest.
+    /// Routes calls according to a decision, and wakes the loader to apply it.
     fn decided(&self, id: &VersionId, info: &RolloutInfo) {
-        let verdict = match info.state {
+        let decision = match info.state {
             RolloutState::Running => return,
             RolloutState::Proved => Decision::Promote,
             RolloutState::Back => Decision::RollBack(info.reason.clone().unwrap_or_default()),
         };
         if let Some(running) = self.running(&id.name).filter(|running| running.id == *id) {
-            running.end(verdict);
+            running.end(decision);
         }
         let _full = self.changed.try_send(());
     }
 
-    /// Tells how the rollouts are, and does what a person wants of one.
-    pub(crate) fn carry_out(
+    /// Executes an operator's command, if any, and returns the status of the rollouts.
+    pub(crate) fn execute(
         &self,
         RolloutParams { model, order }: &RolloutParams,
     ) -> Result<RolloutResult, Fault> {
@@ -428,7 +432,7 @@ impl Rollouts {
         let missing = |text: String| Fault::new(FaultCode::ModelNotFound, text);
         let name = model.ok_or_else(|| Fault::new(FaultCode::InvalidParams, "a model name is required"))?;
         let mut known = self.lock();
-        // The newest is the one that a person looks at.
+        // The command applies to the newest rollout, which is the one that the operator sees.
         let of_model = known.rollouts.iter_mut().filter(|own| own.name == *name && !own.is_untried());
         let newest = of_model.max_by_key(|own| own.version);
         let own = newest.ok_or_else(|| missing(format!("{name} has no canary on this node")))?;
@@ -482,12 +486,12 @@ impl Rollouts {
         status
     }
 
-    /// Why a version does not serve that went back, for a person.
+    /// Returns the reason to list for a rolled-back version.
     pub(crate) fn reason(&self, id: &VersionId) -> Option<String> {
-        self.lock().of(id).map(|known| went_back(&id.name, &known.info))
+        self.lock().of(id).map(|known| rollback_reason(&id.name, &known.info))
     }
 
-    /// Says of a listed version how it does, for people and for the other nodes.
+    /// Adds the rollout state to a listed version, for operators and the other nodes.
     pub(crate) fn describe(&self, listed: &mut ModelInfo) {
         let id = VersionId { name: listed.name.clone(), version: listed.version };
         if let Some(known) = self.lock().of(&id).filter(|known| !known.is_untried()) {
@@ -496,7 +500,7 @@ impl Rollouts {
     }
 }
 
-fn went_back(name: &ModelName, info: &RolloutInfo) -> String {
+fn rollback_reason(name: &ModelName, info: &RolloutInfo) -> String {
     match info.reason.as_deref() {
         Some(ABORTED) | None => ABORTED.to_owned(),
         Some(SUPERSEDED) => SUPERSEDED.to_owned(),

@@ -1,8 +1,8 @@
-//! The waiting requests of one version, and the sessions that take them up.
+//! Dispatches the queued requests of one version to its sessions.
 //!
-//! The network's thread puts a request into a bounded channel, wakes one idle session and never waits. A session fills
-//! the [`Batcher`] from the channel and takes its batch, so the order of requests is decided when a session is free, not
-//! when they come. It wakes another session only if it leaves something behind: a lone call wakes one thread.
+//! The network thread sends a request into a bounded channel and wakes one idle session, without blocking. A session
+//! fills the [`Batcher`] from the channel and takes its batch, so requests are ordered when a session is free rather
+//! than on arrival. It wakes another session only if work remains: a lone call wakes one thread.
 //!
 //! ```text
 //!   push ──> channel ──┐ wakes one                  ┌──> runs, and wakes the next if more waits
@@ -10,7 +10,7 @@
 //!   advance_sequence ──┘                            └──> sleeps: until it is woken, or a delay ends
 //! ```
 //!
-//! A request is always in the channel or in the batcher: who looks for abandoned work finds it.
+//! A queued request is always in the channel or in the batcher, so a sweep for abandoned requests finds it.
 
 mod idle;
 #[cfg(test)]
@@ -34,15 +34,15 @@ use crate::{
 /// The waiting requests of one version.
 pub(crate) struct Scheduler<J = QueuedRequest> {
     inbox: Receiver<WaitingRequest<J>>,
-    /// Never held while anything is waited for.
+    /// Never held while blocking.
     batcher: Mutex<Batcher<J>>,
     idle: Arc<IdleSessions>,
 }
 
-/// Where requests go into a [`Scheduler`], which closes when this is dropped.
+/// The sending half of a [`Scheduler`], which closes when this is dropped.
 pub(crate) struct RequestSender<J = QueuedRequest> {
     sender: Sender<WaitingRequest<J>>,
-    /// Behind the sender, and so dropped after it: the session that is woken finds the channel closed.
+    /// Dropped after `sender`, so that the woken session finds the channel closed.
     idle: WakeOnDrop,
 }
 
@@ -55,45 +55,45 @@ impl Drop for WakeOnDrop {
 }
 
 impl<J> RequestSender<J> {
-    /// Queues a request without waiting. It comes back when there is no room, or no session is left.
+    /// Queues a request without blocking. Fails if the channel is full, or no session is left.
     pub(crate) fn try_send(&self, waiting: WaitingRequest<J>) -> Result<(), TrySendError<WaitingRequest<J>>> {
         self.sender.try_send(waiting).inspect(|()| self.idle.0.wake_one())
     }
 }
 
-/// What a look at the waiting calls found.
+/// The result of sweeping the queue.
 pub(crate) struct SweepResult<J = QueuedRequest> {
-    /// Those that nobody waits for any more, or whose time is up. They are to be answered.
+    /// The cancelled and expired requests, which still need a response.
     pub(crate) removed: Vec<WaitingRequest<J>>,
-    /// The earliest deadline of those that still wait.
+    /// The earliest deadline of the remaining requests.
     pub(crate) next: Option<Instant>,
-    /// A session takes something in or out just now, so not everything was looked at: look again in a moment.
+    /// Whether a session held the lock, so that the sweep must be retried shortly.
     pub(crate) again: bool,
 }
 
-/// What an idle session is to do.
+/// The next action of an idle session.
 enum Next<J> {
-    /// Run these. `more` says that another session has something to do, too: to run, to time a delay, or to end.
+    /// Run `batch`. With `more`, another session must wake too: to run, to time a batch delay, or to exit.
     Run { batch: Vec<WaitingRequest<J>>, more: bool },
-    /// Sleep until it is woken, at most for this long.
+    /// Sleep until woken, with an optional timeout.
     Wait(Option<Duration>),
-    /// Nothing waits and nothing will come.
+    /// Exit: the scheduler is closed and empty.
     End,
 }
 
 impl<J> Scheduler<J> {
-    /// A scheduler with room for so many requests, and the end where they go in. It closes when that is dropped.
-    pub(crate) fn new(rules: BatchRules, room: usize) -> (RequestSender<J>, Self) {
-        let (sender, inbox) = bounded(room);
+    /// Creates a scheduler for up to `capacity` requests, and its sender. Dropping the sender closes it.
+    pub(crate) fn new(rules: BatchRules, capacity: usize) -> (RequestSender<J>, Self) {
+        let (sender, inbox) = bounded(capacity);
         let idle = Arc::<IdleSessions>::default();
         let sender = RequestSender { sender, idle: WakeOnDrop(Arc::clone(&idle)) };
         (sender, Self { inbox, batcher: Mutex::new(Batcher::new(rules)), idle })
     }
 
-    /// Waits for what an idle session is to run; `None` when the scheduler has closed and is empty.
+    /// Blocks until a batch is due. Returns `None` when the scheduler is closed and empty.
     pub(crate) fn next(&self) -> Option<Vec<WaitingRequest<J>>> {
         loop {
-            match self.look() {
+            match self.poll() {
                 Next::Run { batch, more } => {
                     if more {
                         self.idle.wake_one();
@@ -109,7 +109,7 @@ impl<J> Scheduler<J> {
         }
     }
 
-    /// Queues a request past the channel, whose room is for those that the node's limit counts.
+    /// Queues a request directly in the batcher. The channel's capacity is reserved for calls within the node's limit.
     pub(crate) fn push(&self, waiting: WaitingRequest<J>) {
         let mut batcher = lock(&self.batcher);
         self.fill(&mut batcher);
@@ -118,13 +118,13 @@ impl<J> Scheduler<J> {
         self.idle.wake_one();
     }
 
-    /// A request of this sequence has ended.
+    /// Unblocks the next request of `sequence`, after the previous one has finished.
     pub(crate) fn advance_sequence(&self, sequence: &str) {
         lock(&self.batcher).advance_sequence(sequence);
         self.idle.wake_one();
     }
 
-    /// Joins at most so many rows from now on. True when that is less than before.
+    /// Limits batches to `rows`, and returns whether that lowers the limit.
     pub(crate) fn limit_batch_size(&self, rows: u64) -> bool {
         let mut batcher = lock(&self.batcher);
         let before = batcher.rules().max_size;
@@ -132,22 +132,20 @@ impl<J> Scheduler<J> {
         batcher.rules().max_size < before
     }
 
-    /// Takes out those that this says.
-    fn take_out(&self, which: impl FnMut(&J, &RequestMeta) -> bool) -> SweepResult<J> {
+    fn remove_where(&self, predicate: impl FnMut(&J, &RequestMeta) -> bool) -> SweepResult<J> {
         let Some(mut batcher) = self.try_fill() else {
             return SweepResult { removed: Vec::new(), next: None, again: true };
         };
-        let removed = batcher.remove(which);
+        let removed = batcher.remove(predicate);
         SweepResult { removed, next: batcher.next_deadline().map(Instant::from_std), again: false }
     }
 
-    /// Takes out the one that gives way to others, by its rank. `None` where there is none, and where a session takes
-    /// something in or out just now: nothing is waited for.
+    /// Removes the request to shed, by `rank`, without blocking. Returns `None` if there is none or the lock is held.
     fn shed_by(&self, rank: impl Fn(&J, &RequestMeta) -> Option<usize>) -> Option<WaitingRequest<J>> {
         self.try_fill()?.shed_by(rank)
     }
 
-    /// The batcher with all that has come; `None` while another thread has it.
+    /// Locks the batcher and drains the channel into it. Returns `None` if another thread holds the lock.
     fn try_fill(&self) -> Option<MutexGuard<'_, Batcher<J>>> {
         let mut batcher = match self.batcher.try_lock() {
             Ok(batcher) => batcher,
@@ -158,8 +156,7 @@ impl<J> Scheduler<J> {
         Some(batcher)
     }
 
-    /// What there is to do now.
-    fn look(&self) -> Next<J> {
+    fn poll(&self) -> Next<J> {
         let mut batcher = lock(&self.batcher);
         if let Ok(first) = self.inbox.try_recv() {
             let second = self.inbox.try_recv();
@@ -184,7 +181,7 @@ impl<J> Scheduler<J> {
         }
     }
 
-    /// Puts in what has come; true while more can come.
+    /// Drains the channel into `batcher`, and returns whether the channel is still open.
     fn fill(&self, batcher: &mut Batcher<J>) -> bool {
         loop {
             match self.inbox.try_recv() {
@@ -200,10 +197,10 @@ impl<J> Scheduler<J> {
 }
 
 impl Scheduler {
-    /// Takes out the requests that nobody waits for any more, or whose time is up.
+    /// Removes the cancelled and expired requests.
     pub(crate) fn sweep(&self, now: Instant) -> SweepResult {
         let now = now.into_std();
-        self.take_out(|job, meta| job.reply.cancelled().is_set() || meta.deadline <= now)
+        self.remove_where(|job, meta| job.reply.cancelled().is_set() || meta.deadline <= now)
     }
 
     /// Removes the request that is shed first among those that `filter` matches.
@@ -212,7 +209,7 @@ impl Scheduler {
     }
 }
 
-/// A lock whose holders leave nothing half done.
+/// Locks `mutex` and ignores poisoning, since no holder leaves inconsistent state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

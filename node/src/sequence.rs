@@ -1,17 +1,17 @@
-//! State between the requests of a sequence: which there is, for how long, and how much of it.
+//! Stores the state between the requests of a sequence, with limits on its lifetime and size.
 //!
-//! A model whose settings name state inputs and outputs is called without them: the node puts the state of the request's
-//! sequence in, and keeps what comes out for the next one. A caller can also keep the state itself
-//! ([`STATE`]): then any node can go on, and nothing is lost with a machine.
+//! Callers omit the state inputs and outputs that a model's settings name: the node feeds in the sequence's state, and
+//! stores the new state for the next request. Alternatively, the caller holds the state ([`STATE`]). Then any node can
+//! continue the sequence, and a machine failure loses nothing.
 //!
 //! ```text
-//!   request ─> step (whose state?) ─> line: one request of a sequence at a time ─> begin ─> run ─> keep ─> answer
-//!                                                                                    └─ failed, stopped ─> as before
+//!   request ─> step ─> queue: one request per sequence at a time ─> begin ─> run ─> commit ─> response
+//!                                                                             └─ failed, aborted ─> unchanged
 //! ```
 //!
-//! A request whose run fails or is stopped leaves its sequence as it was, also when it was to begin anew: it is as if it
-//! had never come. A sequence belongs to one loaded version: the state of one network means nothing to the next, so a
-//! version that takes another's place begins without any, and callers are told that theirs is lost.
+//! A failed or aborted run leaves its sequence unchanged, even if the request would have restarted it. A sequence
+//! belongs to one loaded version, since one network's state is meaningless to another. A replacing version thus starts
+//! without sequences, and their callers get `SequenceLost`.
 
 mod handle;
 mod run;
@@ -43,26 +43,26 @@ pub(crate) use run::SequenceRun;
 
 /// Parameter that begins a sequence.
 pub(crate) const START: &str = "sequence_start";
-/// Parameter that ends one.
+/// Parameter that ends a sequence.
 pub(crate) const END: &str = "sequence_end";
-/// Parameter that asks for the state, output that carries it (one element of BYTES), and input that brings it back.
+/// The name of the parameter that requests the state, and of the output and input that carry it (one BYTES element).
 pub(crate) const STATE: &str = "sequence_state";
 
-/// Bytes of all states that one version keeps: a thousand sequences of 256 KiB, which is a hundred times what models of
-/// sound take. Past it no sequence grows and none begins.
+/// Maximum total state per version: a thousand sequences of 256 KiB, a hundred times what audio models need. At the
+/// limit, no sequence can grow or start.
 const STATES_BYTES_MAX: u64 = 256 << 20;
 
-/// Longest name of a sequence, in bytes: the node holds it as long as the sequence.
+/// Maximum length of a sequence id, which the node stores for the sequence's lifetime.
 const ID_BYTES_MAX: usize = 256;
 
-/// Characters of a sequence's name in a message.
+/// Maximum length of a sequence id in a message.
 const ID_CHARS_SHOWN: usize = 64;
 
-/// Shortest time between two searches for idle sequences: a search looks at all of them.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum interval between sweeps for idle sequences, since a sweep visits all of them.
+const SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// When sequences are looked at that are never idle for too long, by a clock that ends before that.
-const LOOK_FAR: Duration = Duration::from_secs(24 * 60 * 60);
+/// The sweep interval if the idle timeout overflows the clock.
+const FALLBACK_SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The sequences of one version.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub(crate) struct Sequences {
     /// The model's outputs that callers see.
     outputs: Vec<usize>,
     handles: Handles,
-    /// Of states that callers bring.
+    /// The shape limits for caller-supplied states.
     limits: ShapeLimits,
     idle_max: Duration,
     max: usize,
@@ -83,7 +83,7 @@ pub(crate) struct Sequences {
 /// Where an input comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feed {
-    /// The next of the caller's.
+    /// The caller's next input.
     Caller,
     /// The state with this index.
     State(usize),
@@ -93,39 +93,39 @@ enum Feed {
 struct KeptSequences {
     sequences: HashMap<Arc<str>, KeptSequence>,
     bytes: u64,
-    /// When idle ones were last searched for.
-    looked: Option<Instant>,
+    /// The time of the last sweep for idle sequences.
+    swept_at: Option<Instant>,
 }
 
 /// The state of one sequence between its requests.
 #[derive(Debug)]
 struct KeptSequence {
-    /// `None` while the request that begins it runs.
+    /// `None` while the sequence's first request runs.
     states: Option<Vec<Tensor>>,
     bytes: u64,
     used: Instant,
-    /// Whether a request of it runs. It does not become idle meanwhile.
+    /// Whether a request of the sequence is running, which prevents expiry.
     runs: bool,
 }
 
 /// What one request does with its sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Step {
-    /// The sequence, where the node keeps its state.
+    /// The sequence id, if the node holds the state.
     pub(crate) id: Option<Arc<str>>,
     pub(crate) start: bool,
     pub(crate) end: bool,
-    /// The state that the caller brought.
-    pub(crate) brought: Option<Vec<Tensor>>,
-    /// Whether the caller wants the next one.
+    /// The state that the caller supplied.
+    pub(crate) supplied: Option<Vec<Tensor>>,
+    /// Whether the response should include the new state.
     pub(crate) wants_state: bool,
 }
 
 impl Sequences {
-    /// What these settings make of a model with this signature, whose files have this hash; `None` without a state.
+    /// Creates the sequence store of a model whose files hash to `sha256`. Returns `None` for a stateless model.
     ///
     /// # Errors
-    /// They do not fit it, or each other.
+    /// The settings contradict the signature or each other.
     pub(crate) fn new(
         settings: &Settings,
         signature: &Signature,
@@ -160,7 +160,7 @@ impl Sequences {
         }))
     }
 
-    /// The signature without the state: what callers send and get.
+    /// Returns the signature that callers see, without the state.
     pub(crate) fn visible(&self, signature: &Signature) -> Signature {
         let inputs = signature.inputs.iter().zip(&self.inputs);
         let inputs = inputs.filter(|(_, from)| **from == Feed::Caller).map(|(spec, _)| spec.clone());
@@ -168,11 +168,11 @@ impl Sequences {
         Signature { inputs: inputs.collect(), outputs: outputs.collect() }
     }
 
-    /// What a request asks for. Takes the state that it brings out of `given`, and keeps its sequence from becoming
-    /// idle while it waits.
+    /// Parses a request's sequence controls, and removes a supplied state from `given`. Also resets the idle timer, so
+    /// that the sequence does not expire while the request is queued.
     ///
     /// # Errors
-    /// No sequence is named, or what is brought is no state of this model.
+    /// No sequence is named, or the supplied state is not valid for this model.
     pub(crate) fn step(
         &self,
         context: &CallContext,
@@ -182,13 +182,13 @@ impl Sequences {
     ) -> Result<Step, Fault> {
         let start = flag(params, START)?.unwrap_or(false);
         let end = flag(params, END)?.unwrap_or(false);
-        let brought = given.iter().position(|tensor| tensor.name == STATE).map(|at| given.remove(at));
-        let brought = brought.map(|tensor| self.opened(&params.model, &tensor)).transpose()?;
+        let supplied = given.iter().position(|tensor| tensor.name == STATE).map(|at| given.remove(at));
+        let supplied = supplied.map(|tensor| self.opened(&params.model, &tensor)).transpose()?;
         let id = context.session.as_deref().filter(|id| !id.is_empty());
         let is_callers = id.is_none() && !end;
-        let wants_state = flag(params, STATE)?.unwrap_or(brought.is_some() && is_callers);
+        let wants_state = flag(params, STATE)?.unwrap_or(supplied.is_some() && is_callers);
         let model = &params.model;
-        match (id, &brought) {
+        match (id, &supplied) {
             (Some(id), _) if id.len() > ID_BYTES_MAX => {
                 return Err(invalid(format!(
                     "the sequence's name has {} bytes: at most {ID_BYTES_MAX} are allowed",
@@ -215,23 +215,26 @@ impl Sequences {
             let waits = kept.sequences.get_mut(id).filter(|one| !one.is_idle(self.idle_max, now));
             waits.into_iter().for_each(|one| one.used = now);
         }
-        Ok(Step { id: id.map(Arc::from), start, end, brought, wants_state })
+        Ok(Step { id: id.map(Arc::from), start, end, supplied, wants_state })
     }
 
-    /// The state on which a request runs now.
+    /// Starts a request's run on the current state of its sequence.
     ///
     /// # Errors
-    /// The sequence is not known (`SequenceLost`), or there is no room for a new one (`Busy`). Nothing was run.
+    /// The sequence is unknown (`SequenceLost`), or there is no capacity for a new one (`Busy`). Nothing was run.
     pub(crate) fn begin(&self, step: &Step, now: Instant) -> Result<SequenceRun<'_>, Fault> {
         let first = || {
             let first = || self.states.iter().map(|kind| kind.first.clone()).collect();
-            step.brought.clone().unwrap_or_else(first)
+            step.supplied.clone().unwrap_or_else(first)
         };
         let states = match &step.id {
             None => first(),
             Some(id) => {
                 let mut kept = self.kept();
-                if kept.looked.is_none_or(|looked| now.saturating_duration_since(looked) >= LOOK_PAUSE) {
+                if kept
+                    .swept_at
+                    .is_none_or(|swept_at| now.saturating_duration_since(swept_at) >= SWEEP_INTERVAL_MIN)
+                {
                     kept.forget_idle(self.idle_max, now);
                 }
                 match kept.sequences.get_mut(id) {
@@ -256,20 +259,20 @@ impl Sequences {
         Ok(SequenceRun { sequences: self, id: step.id.clone(), end, wants_state, states })
     }
 
-    /// Forgets the sequences that were idle for too long; gives the time of the next look, while there are any.
+    /// Removes expired sequences. Returns the time of the next sweep, if any sequences remain.
     pub(crate) fn expire(&self, now: Instant) -> Option<Instant> {
         let mut kept = self.kept();
-        if let Some(looked) = kept.looked.filter(|looked| now < *looked + LOOK_PAUSE) {
-            return (!kept.sequences.is_empty()).then(|| looked + LOOK_PAUSE);
+        if let Some(swept_at) = kept.swept_at.filter(|swept_at| now < *swept_at + SWEEP_INTERVAL_MIN) {
+            return (!kept.sequences.is_empty()).then(|| swept_at + SWEEP_INTERVAL_MIN);
         }
         kept.forget_idle(self.idle_max, now);
         let first = kept.sequences.values().map(|one| one.used).min()?;
-        // One that runs for longer than it may be idle is looked at again and again, with pauses.
-        let due = first.checked_add(self.idle_max).unwrap_or(now + LOOK_FAR);
-        Some(due.max(now) + LOOK_PAUSE)
+        // A sequence whose run outlasts the idle timeout is polled at the sweep interval.
+        let due = first.checked_add(self.idle_max).unwrap_or(now + FALLBACK_SWEEP_INTERVAL);
+        Some(due.max(now) + SWEEP_INTERVAL_MIN)
     }
 
-    /// Forgets all of them, those whose request runs now included: it is answered, and leaves nothing behind.
+    /// Removes all sequences. A running request still gets its response, but stores no state.
     pub(crate) fn forget(&self) {
         let mut kept = self.kept();
         (kept.sequences, kept.bytes) = (HashMap::new(), 0);
@@ -311,11 +314,11 @@ impl Sequences {
         )
     }
 
-    /// The state that a caller brings.
-    fn opened(&self, model: &ModelName, brought: &Tensor) -> Result<Vec<Tensor>, Fault> {
-        let is_one = brought.datatype == Datatype::Bytes && brought.shape.elements() == 1;
-        // One element is its length in four bytes and then itself.
-        let Some(text) = brought.bytes.get(4..).filter(|_| is_one) else {
+    /// Decodes and validates a caller-supplied state.
+    fn opened(&self, model: &ModelName, supplied: &Tensor) -> Result<Vec<Tensor>, Fault> {
+        let is_one = supplied.datatype == Datatype::Bytes && supplied.shape.elements() == 1;
+        // A BYTES element has a four-byte length prefix.
+        let Some(text) = supplied.bytes.get(4..).filter(|_| is_one) else {
             return Err(invalid(format!(
                 "the input {STATE} must be one BYTES element: send it back unchanged"
             )));
@@ -325,7 +328,7 @@ impl Sequences {
         }
         let states = self.handles.open(text, self.states.iter().map(|kind| &kind.input));
         let states = states.map_err(|error| invalid(format!("the input {STATE} {error}")))?;
-        // Anybody can make one up: it may be no more than the model's own input could.
+        // A state can be forged, so it is subject to the same limits as the model's inputs.
         let specs = self.states.iter().map(|kind| &kind.input);
         check_brought(model, specs, &self.limits, &states).map_err(|fault| {
             let message = format!("the input {STATE} does not fit: {}", fault.message);
@@ -341,7 +344,7 @@ impl Sequences {
 
 impl KeptSequences {
     fn forget_idle(&mut self, idle_max: Duration, now: Instant) {
-        self.looked = Some(now);
+        self.swept_at = Some(now);
         let bytes = &mut self.bytes;
         self.sequences.retain(|_, one| {
             let stays = !one.is_idle(idle_max, now);
@@ -357,7 +360,7 @@ impl KeptSequence {
     }
 }
 
-/// Whether the settings can be meant.
+/// Validates the sequence settings.
 fn check(settings: &Settings, signature: &Signature) -> Result<(), SettingError> {
     let Some(sequence) = &settings.sequence else { return Ok(()) };
     if sequence.states.is_empty() {
@@ -392,7 +395,7 @@ fn check(settings: &Settings, signature: &Signature) -> Result<(), SettingError>
     Ok(())
 }
 
-/// A parameter that is true or false.
+/// Reads a boolean parameter.
 fn flag(params: &InferParams, name: &str) -> Result<Option<bool>, Fault> {
     match params.parameters.get(name) {
         None => Ok(None),

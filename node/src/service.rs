@@ -1,4 +1,4 @@
-//! Answers the calls of peers: what is quick at once, loading on the loader's thread, inference on a session's.
+//! Handles the calls of peers: quick ones inline, loads on the loader's thread, and inference on a session's thread.
 
 mod generation;
 pub(crate) mod rollout;
@@ -33,7 +33,7 @@ use crate::{
     cancellation::Canceller,
     isolation::Isolation,
     loaded_models::LoadedModels,
-    loader::Order,
+    loader::Command,
     model::Model,
     pending_loads::PendingLoads,
     queue::{AdmissionRequest, Caller, Permit, Queue, Rejection},
@@ -45,49 +45,48 @@ use crate::{
     thread_guard::ThreadsEnded,
 };
 
-/// How long the end of a node waits for a run that cannot be stopped.
-const END_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long shutdown waits for a run that cannot be stopped.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Shortest time between two searches for waiting calls that nobody wants any more: a node whose calls are all wanted
-/// does not look at each of them for every call that it refuses.
-const CLEAR_PAUSE: Duration = Duration::from_millis(10);
+/// Minimum interval between sweeps for abandoned calls, so that a full node does not scan its queue on every rejection.
+const SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// When to come again with an order for which the loader has no room.
-const ORDER_RETRY_MS: u64 = 1000;
+/// The retry delay when the loader's command queue is full.
+const COMMAND_RETRY_MS: u64 = 1000;
 
 /// The node's side of the protocol.
 pub struct NodeService {
     pub(crate) node_state: Arc<NodeState>,
-    /// Behind the state, and so dropped after it.
+    /// Declared after the state, so that it is dropped after it.
     pub(crate) _end: NodeThreads,
 }
 
-/// What a call needs of the node.
+/// The node's state that calls share.
 pub(crate) struct NodeState {
-    /// For a call that a new version has failed, and that goes to the old one.
+    /// Used to retry a call on the stable version after the canary has failed it.
     pub(crate) this: Weak<Self>,
     pub(crate) node: NodeId,
     pub(crate) loaded_models: Arc<LoadedModels>,
     pub(crate) queue: Arc<Queue>,
     pub(crate) texts: RunningGenerations,
-    pub(crate) orders: Sender<Order>,
+    pub(crate) commands: Sender<Command>,
     pub(crate) draining: AtomicBool,
-    /// When the waiting calls were last searched. Touched only by calls that find no place.
+    /// The time of the last sweep for abandoned calls. Locked only by calls that fail admission.
     pub(crate) cleared: Mutex<Option<Instant>>,
-    pub(crate) watch: Arc<Canceller>,
-    /// Where calls wait for their model; `None` where none is loaded on demand.
+    pub(crate) canceller: Arc<Canceller>,
+    /// `None` unless models load on demand.
     pub(crate) pending_loads: Option<Arc<PendingLoads>>,
-    /// What knows which models run in a process of their own.
+    /// `None` if isolation is disabled.
     pub(crate) isolation: Option<Arc<Isolation>>,
-    /// What the cluster adds to the repository, and where the loader is told that it has changed.
+    /// What the cluster adds to the repository. `cluster_changed` notifies the loader of an update.
     pub(crate) cluster: Arc<ArcSwap<ClusterModels>>,
     pub(crate) cluster_changed: Sender<()>,
-    /// New versions that prove themselves.
     pub(crate) rollouts: Arc<Rollouts>,
 }
 
 impl Drop for NodeState {
-    /// Lets the threads end. The loader may be who does this, when it hands calls on: nothing is waited for.
+    /// Signals the threads to exit. Must not block, since the loader may drop the last reference when it dispatches
+    /// parked calls.
     fn drop(&mut self) {
         let serving = self.loaded_models.serving();
         serving.iter().filter_map(|model| model.generator.as_ref()).for_each(Generator::close);
@@ -98,19 +97,19 @@ impl Drop for NodeState {
     }
 }
 
-/// The end of the node's threads.
+/// Waits for the node's threads when dropped.
 pub(crate) struct NodeThreads(pub(crate) ThreadsEnded);
 
 impl Drop for NodeThreads {
-    /// Waits for the loader and the workers: ONNX Runtime must not be at work when the process takes it down.
+    /// Waits for the loader and the workers: ONNX Runtime must not be running when the process tears it down.
     fn drop(&mut self) {
-        if !self.0.within(END_WAIT_MAX) {
+        if !self.0.within(SHUTDOWN_TIMEOUT) {
             warn!("a model is still running while the node shuts down");
         }
     }
 }
 
-/// An inference whose model is known, wherever it comes from.
+/// An inference with a resolved model, from a peer or from this process.
 pub(crate) struct ModelCall {
     pub(crate) caller: Caller,
     pub(crate) context: CallContext,
@@ -128,7 +127,7 @@ impl From<Incoming> for ModelCall {
     }
 }
 
-/// A call that fits its model, before it has a place.
+/// A call that is validated against its model, but not yet admitted.
 struct CheckedCall {
     request: Request,
     step: Option<Step>,
@@ -137,7 +136,7 @@ struct CheckedCall {
     deadline: Instant,
 }
 
-/// What a call that fits its model says for its place.
+/// The properties of a call that admission and ordering depend on.
 #[derive(Clone, Copy)]
 struct CallTerms {
     caller: Caller,
@@ -149,8 +148,8 @@ struct CallTerms {
 }
 
 impl NodeService {
-    /// Identifies the versions that serve where none is named: the usual one and its canary. It is equal on nodes with
-    /// the same files and settings.
+    /// Returns a fingerprint of the versions that may serve a call: `version`, or the default and its canary. It is
+    /// equal on nodes with the same files and settings.
     ///
     /// # Errors
     /// No version is loaded.
@@ -170,17 +169,19 @@ impl NodeService {
     /// The versions that may get a call.
     fn candidates(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<Vec<Arc<Model>>, Fault> {
         let (models, rollout) = (&self.node_state.loaded_models, self.node_state.rollouts.running(name));
-        let usual = models.find(name, version)?;
-        // A call that names its version is never the canary's.
+        let stable = models.find(name, version)?;
+        // A call that names its version never goes to the canary.
         let canary = rollout
             .filter(|_| version.is_none())
             .and_then(|rollout| models.find(name, Some(rollout.id.version)).ok());
-        let canary = canary.filter(|canary| canary.id != usual.id);
-        Ok([usual].into_iter().chain(canary).collect())
+        let canary = canary.filter(|canary| canary.id != stable.id);
+        Ok([stable].into_iter().chain(canary).collect())
     }
 
-    /// Forgets the states of all sequences. For a node that was kept from them for a while: their callers were told that
-    /// they are lost, and may have begun again elsewhere under the same names.
+    /// Discards the state of all sequences.
+    ///
+    /// Call this after the node was unreachable: callers consider their sequences lost, and may have restarted them
+    /// elsewhere under the same ids.
     pub fn forget_sequences(&self) {
         for model in self.node_state.loaded_models.serving() {
             model.sequences.iter().for_each(|sequences| sequences.forget());
@@ -217,11 +218,10 @@ impl Service for NodeService {
                     Err(fault) => call.reply.fail(&fault, None),
                 }
             }
-            method::MODELS_LOAD => node_state.order(&call.params, call.reply, Order::Load),
-            method::MODELS_UNLOAD => node_state.order(&call.params, call.reply, Order::Unload),
+            method::MODELS_LOAD => node_state.command(&call.params, call.reply, Command::Load),
+            method::MODELS_UNLOAD => node_state.command(&call.params, call.reply, Command::Unload),
             method::MODELS_ROLLOUT => {
-                let done =
-                    decode_part(&call.params).and_then(|params| node_state.rollouts.carry_out(&params));
+                let done = decode_part(&call.params).and_then(|params| node_state.rollouts.execute(&params));
                 match done {
                     Ok(result) => call.reply.answer(&result, None, PayloadBuilder::new()),
                     Err(fault) => call.reply.fail(&fault, None),
@@ -238,15 +238,15 @@ impl Service for NodeService {
     }
 
     fn abandoned(&self) {
-        self.node_state.watch.look();
+        self.node_state.canceller.wake();
         if let Some(pending_loads) = &self.node_state.pending_loads {
-            pending_loads.look();
+            pending_loads.wake();
         }
     }
 }
 
 impl NodeState {
-    /// Every version that is known, with as much of each as fits an answer.
+    /// Lists all known versions, with details shortened to fit a response.
     pub(crate) fn models(&self) -> Vec<ModelInfo> {
         let mut all = self.loaded_models.all().into_iter().map(|info| self.described(info)).collect();
         shorten_models(&mut all, ANSWER_LIST_BYTES_MAX);
@@ -260,39 +260,39 @@ impl NodeState {
     }
 
     pub(crate) fn infer(&self, mut call: Incoming) {
-        // Any client can send the mark, also through a gateway of an earlier release.
+        // Any client can set the line priority marker, even through a gateway of an earlier release.
         if call.context.is_line() && !(call.peer.role.is_member() && LineParams::is_in(&call.params)) {
             call.context.affinity = None;
         }
-        let params = match self.takes_work().and_then(|()| decode_part(&call.params)) {
+        let params = match self.check_accepting().and_then(|()| decode_part(&call.params)) {
             Ok(params) => params,
-            Err(fault) => return self.refuse(call.reply, &fault),
+            Err(fault) => return self.reject(call.reply, &fault),
         };
         match self.find(&params) {
             Ok(model) => self.infer_by_rollout(&model, params, call.into()),
-            Err(fault) => self.absent(call, &params, &fault),
+            Err(fault) => self.park_or_reject(call, &params, &fault),
         }
     }
 
-    /// A call for whose sake a version was to be loaded, which failed. It goes on where another one serves in its place.
-    pub(crate) fn infer_instead(&self, call: Incoming, failed: &VersionId, fault: &Fault) {
+    /// Handles a call whose on-demand load failed: dispatches it to a fallback version, or rejects it.
+    pub(crate) fn infer_with_fallback(&self, call: Incoming, failed: &VersionId, fault: &Fault) {
         let named = |params: InferParams| params.version.is_some();
         let other = || match self.loaded_models.find(&failed.name, None) {
             Ok(_) => true,
-            // The same once more would fail once more.
+            // Loading the same version again would fail again.
             Err(_) => self
                 .loaded_models
                 .on_demand_or_serving(&failed.name, None)
                 .is_some_and(|other| other != *failed),
         };
         if decode_part(&call.params).map_or(true, named) || !other() {
-            self.refuse(call.reply, fault);
+            self.reject(call.reply, fault);
         } else {
             self.infer(call);
         }
     }
 
-    /// The model for a call with tensors.
+    /// Returns the model for a tensor inference.
     pub(crate) fn find(&self, params: &InferParams) -> Result<Arc<Model>, Fault> {
         let model = self.loaded_models.find(&params.model, params.version)?;
         if model.generator.is_some() {
@@ -305,32 +305,34 @@ impl NodeState {
         Ok(model)
     }
 
-    /// A call of a model that does not serve now.
-    fn absent(&self, call: Incoming, params: &InferParams, fault: &Fault) {
+    /// Parks or rejects a call whose model is not serving.
+    fn park_or_reject(&self, call: Incoming, params: &InferParams, fault: &Fault) {
         let on_demand = || self.loaded_models.on_demand_or_serving(&params.model, params.version);
         // A model that serves and rejects the call would reject it again.
         let pending_loads = self.pending_loads.as_ref().filter(|_| fault.code != FaultCode::InvalidParams);
         // Between one version's failure and the load of the one before, neither is listed as loadable. The call then
-        // waits with those that began the load, or looks again if that has just ended.
+        // waits with those that began the load, or repeats the lookup if that has just ended.
         let under_way = || pending_loads.filter(|_| params.version.is_none())?.awaited_version(&params.model);
         let version = || on_demand().or_else(under_way).or_else(on_demand);
         match pending_loads.and_then(|pending_loads| Some((pending_loads, version()?))) {
-            Some((pending_loads, id)) => pending_loads.take_in(call, &id, &self.orders),
-            None => self.refuse(call.reply, fault),
+            Some((pending_loads, id)) => pending_loads.park(call, &id, &self.commands),
+            None => self.reject(call.reply, fault),
         }
     }
 
-    /// Answers a call at once where that is possible, else gives it a place and hands it to the model's sessions.
+    /// Validates a call and responds from the cache, or admits it and queues it for the model's sessions.
     pub(crate) fn infer_with(&self, model: &Model, mut params: InferParams, call: ModelCall) {
         let ModelCall { caller, context, payload, deadline, arrived, reply } = call;
         let deadline = deadline.unwrap_or_else(|| arrived + CALL_TIME_MAX);
-        // Taken out first: it must not be part of the key of the response cache.
+        // Removed first, to keep the queue timeout out of the response cache's key.
         let queued_until =
             queued_until(model, params.parameters.remove(InferParams::QUEUE_TIMEOUT).as_ref(), arrived);
         let checked = match fit(model, params, &context, payload, deadline) {
-            Ok(CallCheck::Known(outputs)) => return self.answer_again(model, &outputs, arrived, reply),
+            Ok(CallCheck::Cached(outputs)) => {
+                return self.respond_from_cache(model, &outputs, arrived, reply);
+            }
             Ok(CallCheck::New(checked)) => checked,
-            Err(fault) => return self.refuse(reply, &fault),
+            Err(fault) => return self.reject(reply, &fault),
         };
         let is_line = context.is_line();
         let terms =
@@ -339,7 +341,7 @@ impl NodeState {
             Ok(permit) => permit,
             Err(fault) => {
                 model.counters.rejected();
-                return self.refuse(reply, &fault);
+                return self.reject(reply, &fault);
             }
         };
         let meta = meta(model, &checked, terms);
@@ -349,10 +351,10 @@ impl NodeState {
         let waiting = WaitingRequest { job, meta };
         let pushed = if is_line { model.push_step(waiting) } else { model.push(waiting) };
         match pushed {
-            Ok(()) => self.watch.by(late),
+            Ok(()) => self.canceller.wake_by(late),
             Err(job) => {
                 let text = format!("{} lost its sessions; see the node's log", model.id.name);
-                self.refuse(job.reply, &Fault::new(FaultCode::ModelUnavailable, text));
+                self.reject(job.reply, &Fault::new(FaultCode::ModelUnavailable, text));
             }
         }
     }
@@ -377,13 +379,13 @@ impl NodeState {
             _ => admit(),
         });
         let permit = permit.or_else(|rejection| {
-            if self.make_way(model, rejection, admission, now) { admit() } else { Err(rejection) }
+            if self.try_shed(model, rejection, admission, now) { admit() } else { Err(rejection) }
         });
         permit.map_err(|rejection| busy(&model.id.name, rejection, admission))
     }
 
-    /// Makes room for a call that has a better right to a place than one that waits: that one is sent away.
-    fn make_way(
+    /// Sheds a queued call in favour of a rejected one that takes precedence. Returns whether a call was shed.
+    fn try_shed(
         &self,
         model: &Model,
         rejection: Rejection,
@@ -393,24 +395,23 @@ impl NodeState {
         let full = match rejection {
             Rejection::Full { .. } => true,
             Rejection::ModelFull { .. } => false,
-            // Those before it are before it by right.
+            // The calls ahead take precedence, so none is shed.
             Rejection::TooLate { .. } => return false,
         };
-        self.queue.shed_filters(&model.queue, admission, full).any(|filter| self.watch.shed(&filter, now))
+        self.queue.shed_filters(&model.queue, admission, full).any(|filter| self.canceller.shed(&filter, now))
     }
 
-    /// Makes room: callers that went away must not keep others out until the watch comes to their calls.
+    /// Removes abandoned calls, so that they do not block admission until the canceller reaches them.
     fn clear_abandoned(&self, now: Instant) -> usize {
         let mut cleared = self.cleared.lock().unwrap_or_else(PoisonError::into_inner);
-        if cleared.is_some_and(|last| now < last + CLEAR_PAUSE) {
+        if cleared.is_some_and(|last| now < last + SWEEP_INTERVAL_MIN) {
             return 0;
         }
         *cleared = Some(now);
-        self.watch.sweep(now)
+        self.canceller.sweep(now)
     }
 
-    /// Gives the answer that the cache has.
-    fn answer_again(&self, model: &Model, outputs: &[Tensor], arrived: Instant, reply: Reply) {
+    fn respond_from_cache(&self, model: &Model, outputs: &[Tensor], arrived: Instant, reply: Reply) {
         let (outputs, parameters) = crate::reply::response_parts(outputs, model.execution.as_ref());
         let (outputs, payload) = join_tensors(outputs);
         let result =
@@ -419,8 +420,8 @@ impl NodeState {
         reply.answer(result, self.report(), payload);
     }
 
-    /// A refusal carries the load too, so that the caller need not ask a full node again.
-    pub(crate) fn refuse(&self, reply: impl Into<Reply>, fault: &Fault) {
+    /// Rejects a call. The response carries the load, so that the caller can avoid a full node.
+    pub(crate) fn reject(&self, reply: impl Into<Reply>, fault: &Fault) {
         reply.into().fail(fault, Some(&self.report()));
     }
 
@@ -433,32 +434,32 @@ impl NodeState {
         self.draining.load(Ordering::Acquire)
     }
 
-    pub(crate) fn takes_work(&self) -> Result<(), Fault> {
+    pub(crate) fn check_accepting(&self) -> Result<(), Fault> {
         if self.is_draining() { Err(draining()) } else { Ok(()) }
     }
 
-    fn order(&self, params: &[u8], reply: Responder, order: fn(ModelParams, Responder) -> Order) {
-        let params = match self.takes_work().and_then(|()| decode_part(params)) {
+    fn command(&self, params: &[u8], reply: Responder, command: fn(ModelParams, Responder) -> Command) {
+        let params = match self.check_accepting().and_then(|()| decode_part(params)) {
             Ok(params) => params,
             Err(fault) => return reply.fail(&fault, None),
         };
-        if let Err(refused) = self.orders.try_send(order(params, reply)) {
+        if let Err(refused) = self.commands.try_send(command(params, reply)) {
             let fault = match refused {
                 TrySendError::Full(_) => {
                     Fault::new(FaultCode::Busy, "too many models wait to be loaded or unloaded")
-                        .retry_after_ms(ORDER_RETRY_MS)
+                        .retry_after_ms(COMMAND_RETRY_MS)
                 }
                 TrySendError::Disconnected(_) => {
                     Fault::new(FaultCode::Internal, "the model loader has stopped; see the node's log")
                 }
             };
-            let (Order::Load(_, reply) | Order::Unload(_, reply)) = refused.into_inner() else { return };
+            let (Command::Load(_, reply) | Command::Unload(_, reply)) = refused.into_inner() else { return };
             reply.fail(&fault, None);
         }
     }
 
     fn health(&self) -> Health {
-        let reason = match (self.takes_work(), self.loaded_models.is_scanned()) {
+        let reason = match (self.check_accepting(), self.loaded_models.is_scanned()) {
             (Err(fault), _) => Some(fault.message),
             (Ok(()), false) => Some("the models are being loaded".to_owned()),
             (Ok(()), true) => None,
@@ -471,26 +472,26 @@ impl NodeState {
         let texts = self.texts.count();
         LoadReport {
             running: load.running.saturating_add(texts),
-            // Each text has a place of its own beside those of the queue.
+            // Each generation adds a slot to the queue's limit.
             limit: if load.limit == 0 { 0 } else { load.limit.saturating_add(texts) },
             ..load
         }
     }
 }
 
-/// Why a node that is leaving takes no call.
+/// Returns the fault with which a draining node rejects calls.
 pub(crate) fn draining() -> Fault {
     Fault::new(FaultCode::Draining, "this node is shutting down and accepts no new requests")
 }
 
-/// What became of a look at a call.
+/// The result of validating a call.
 enum CallCheck {
-    /// The cache has its answer.
-    Known(Vec<Tensor>),
+    /// A cache hit.
+    Cached(Vec<Tensor>),
     New(CheckedCall),
 }
 
-/// Looks whether a call fits its model, and whether its answer is known.
+/// Looks a call up in the response cache, and otherwise validates it against its model.
 fn fit(
     model: &Model,
     mut params: InferParams,
@@ -505,13 +506,13 @@ fn fit(
         .map(|sequences| sequences.step(context, &params, &mut given, Instant::now()));
     let step = step.transpose()?;
     let mut miss = None;
-    // What belongs to a sequence has another answer each time.
+    // The responses of a sequence depend on its state, so they are not cached.
     if let Some(cache) = model.cache.as_ref().filter(|_| step.is_none()) {
         let begun = Instant::now();
         if let Some(key) = cache.key(&params, &given) {
             if let Some(outputs) = cache.get(&key) {
                 model.counters.looked_up(true, begun.elapsed());
-                return Ok(CallCheck::Known(outputs));
+                return Ok(CallCheck::Cached(outputs));
             }
             miss = Some((key, begun.elapsed()));
         }
@@ -523,7 +524,7 @@ fn fit(
             (request, Some(Box::new(PipelineParams { params, is_retry: context.attempt > 0 })))
         }
     };
-    // What does not fit was never accepted, and so not looked for.
+    // An invalid call was never accepted, so it does not count as a cache miss.
     if let Some((_, took)) = miss {
         model.counters.looked_up(false, took);
     }
@@ -531,18 +532,18 @@ fn fit(
     Ok(CallCheck::New(CheckedCall { request, step, cache_key, pipeline, deadline }))
 }
 
-/// Until when a call may wait, where its model or its caller says so.
-fn queued_until(model: &Model, asked: Option<&Parameter>, arrived: Instant) -> Option<Instant> {
-    let asked = match asked {
+/// Returns when a call's queue timeout expires, if its model or its caller sets one.
+fn queued_until(model: &Model, requested: Option<&Parameter>, arrived: Instant) -> Option<Instant> {
+    let requested = match requested {
         Some(Parameter::Integer(micros)) => u64::try_from(*micros).ok().map(Duration::from_micros),
         _ => None,
     };
-    let longest = model.settings.queue.timeout.map(|longest| longest.0).into_iter().chain(asked).min()?;
-    // One that is too long for the clock is none.
+    let longest = model.settings.queue.timeout.map(|longest| longest.0).into_iter().chain(requested).min()?;
+    // A timeout that overflows the clock counts as none.
     arrived.checked_add(longest)
 }
 
-/// What of a call matters for its place among those that wait.
+/// Returns a call's scheduling metadata.
 fn meta(model: &Model, checked: &CheckedCall, terms: CallTerms) -> RequestMeta {
     let CallTerms { arrived, queued_until, priority, is_line, .. } = terms;
     let batching = model.info.batching.as_ref().filter(|_| checked.step.is_none());

@@ -1,11 +1,11 @@
-//! What a version has done: counters that every worker adds to without a lock.
+//! Per-version statistics: counters that all workers update without a lock.
 //!
-//! As Triton counts: what belongs to a request is counted once per request, also where several share a run; then each
-//! has the whole run's time, and the run itself, under its rows, is counted once. `inference_count` is rows,
-//! `execution_count` runs, and their ratio the mean batch. An answer out of the cache is a success without either.
+//! Counting follows Triton. Each request of a batch counts once, with the whole run's time, and the run itself counts
+//! once under its batch size. `inference_count` is rows, `execution_count` runs, and their ratio the mean batch size. A
+//! cache hit is a success that increments neither.
 //!
-//! They begin when a version is loaded and go on when it is loaded anew in its place; unloading ends them. A reader may
-//! see a call in one counter that it does not see in the next: each is right, and none goes back.
+//! The counters start when a version is loaded, survive a reload, and end with an unload. A snapshot is not atomic, so
+//! a call may appear in one counter and not yet in another. Each counter is correct and monotonic.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -19,30 +19,30 @@ use lineside_wire::{
     Spent, wall_clock,
 };
 
-/// Most sizes of runs that are counted apart, in the order in which they come first. Callers choose the size.
+/// Maximum number of batch sizes with their own statistics, in order of first use. Callers control the sizes.
 const SIZES_MAX: usize = 32;
 
-/// Bytes of a version and of one size of runs in a document, with the largest numbers and without the name.
+/// The worst-case encoded size of a version's statistics without its name, and ([`SIZE_BYTES`]) of one batch size.
 const VERSION_BYTES: usize = 700;
 const SIZE_BYTES: usize = 160;
 
-/// Priorities that a model can have, at most.
+/// Maximum number of priority levels of a model.
 const LEVELS: usize = 16;
 
-/// What a version took since it was loaded.
+/// A version's cumulative usage since it was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModelUsage {
     /// The model.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
-    /// Time in which its runs held a session.
+    /// The total time for which runs occupied a session.
     pub busy: Duration,
-    /// Calls that were answered.
+    /// The number of successful calls.
     pub calls: u64,
-    /// How long these waited for a session, together.
+    /// The total queue delay of the successful calls.
     pub waited: Duration,
-    /// Calls for which there was no room, or that waited too long.
+    /// The number of calls that were rejected, or expired in the queue.
     pub refused: u64,
 }
 
@@ -63,10 +63,10 @@ impl Sum {
     }
 }
 
-/// The runs of one size.
+/// The statistics of one batch size.
 #[derive(Debug, Default)]
 struct Size {
-    /// 0 until it is some size's place.
+    /// The batch size; 0 while the entry is unused.
     rows: AtomicU64,
     input: Sum,
     infer: Sum,
@@ -90,7 +90,7 @@ pub(crate) struct Counters {
     cancel: Sum,
     expired: AtomicU64,
     rejected: AtomicU64,
-    /// By level, the highest first.
+    /// Shed calls by level, highest priority first.
     shed: [AtomicU64; LEVELS],
     stopped: AtomicU64,
     memory_bytes: AtomicU64,
@@ -99,19 +99,19 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// A call was answered after these runs; `whole` is its time from arrival, `now_ms` since 1970.
-    pub(crate) fn answered(&self, runs: &[Run], queue: Duration, whole: Duration, now_ms: u64) {
-        self.request(runs, queue, whole);
+    /// Records a successful call and its runs. `latency` counts from its arrival, and `now_ms` from 1970.
+    pub(crate) fn record_success(&self, runs: &[Run], queue: Duration, latency: Duration, now_ms: u64) {
+        self.request(runs, queue, latency);
         self.ran(runs, now_ms);
     }
 
-    /// A call was answered out of a run that it shared: `part` is the run with this call's own rows. The run itself is
-    /// told once, to [`Self::ran`].
-    pub(crate) fn answered_of(&self, part: &Run, queue: Duration, whole: Duration) {
-        self.request(std::slice::from_ref(part), queue, whole);
+    /// Records a successful call of a batch. `share` is the run with only this call's rows. The run itself must be
+    /// recorded once with [`Self::ran`].
+    pub(crate) fn record_batched_success(&self, share: &Run, queue: Duration, latency: Duration) {
+        self.request(std::slice::from_ref(share), queue, latency);
     }
 
-    fn request(&self, runs: &[Run], queue: Duration, whole: Duration) {
+    fn request(&self, runs: &[Run], queue: Duration, latency: Duration) {
         let add = |sum: Run, run: &Run| Run {
             rows: sum.rows + run.rows,
             input: sum.input + run.input,
@@ -120,78 +120,78 @@ impl Counters {
         };
         let sum = runs.split_first().map_or_else(Run::default, |(first, rest)| rest.iter().fold(*first, add));
         self.rows.fetch_add(sum.rows, Relaxed);
-        self.success.add(whole);
+        self.success.add(latency);
         self.queue.add(queue);
         self.input.add(sum.input);
         self.infer.add(sum.infer);
         self.output.add(sum.output);
     }
 
-    /// A call failed with this fault after it was taken up; what was run before counts as run. A caller that went away
-    /// is no failure of the model.
-    pub(crate) fn failed(&self, fault: &Fault, runs: &[Run], whole: Duration, now_ms: u64) {
-        if fault.code == FaultCode::Cancelled { &self.cancel } else { &self.fail }.add(whole);
+    /// Records a call that failed after it was dequeued, and its completed runs. A cancellation does not count as a
+    /// failure of the model.
+    pub(crate) fn failed(&self, fault: &Fault, runs: &[Run], latency: Duration, now_ms: u64) {
+        if fault.code == FaultCode::Cancelled { &self.cancel } else { &self.fail }.add(latency);
         self.ran(runs, now_ms);
     }
 
-    /// A call was dropped with this fault before anything was run for it: its caller went away, or it waited too long.
-    pub(crate) fn dropped(&self, fault: &Fault, whole: Duration) {
-        self.failed(fault, &[], whole, 0);
-        // Busy: longer than its model's queue lets one wait.
+    /// Records a call that was dropped before it ran, because it was cancelled or expired.
+    pub(crate) fn dropped(&self, fault: &Fault, latency: Duration) {
+        self.failed(fault, &[], latency, 0);
+        // `Busy` means that the model's queue timeout expired.
         if matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::Busy) {
             self.expired.fetch_add(1, Relaxed);
         }
     }
 
-    /// A call was refused: there is no room, or no time for it.
+    /// Records a call that was rejected for lack of capacity or time.
     pub(crate) fn rejected(&self) {
         self.rejected.fetch_add(1, Relaxed);
     }
 
-    /// A call of this level was sent away while it waited, so that another could have its place.
-    pub(crate) fn shed(&self, level: usize, whole: Duration) {
-        self.fail.add(whole);
+    /// Records a queued call at `level` that was shed in favour of another.
+    pub(crate) fn shed(&self, level: usize, latency: Duration) {
+        self.fail.add(latency);
         if let Some(count) = self.shed.get(level) {
             count.fetch_add(1, Relaxed);
         }
     }
 
-    /// A run was stopped on the way.
+    /// Records an aborted run.
     pub(crate) fn stopped(&self) {
         self.stopped.fetch_add(1, Relaxed);
     }
 
-    /// The cache was asked for a call's answer, which took so long.
+    /// Records a cache lookup and its duration.
     pub(crate) fn looked_up(&self, found: bool, took: Duration) {
         if found { &self.cache_hit } else { &self.cache_miss }.add(took);
     }
 
-    /// A call was answered without a run and without waiting.
-    pub(crate) fn succeeded_at_once(&self, whole: Duration, now_ms: u64) {
-        self.success.add(whole);
+    /// Records a call that succeeded without queueing or running.
+    pub(crate) fn succeeded_at_once(&self, latency: Duration, now_ms: u64) {
+        self.success.add(latency);
         self.queue.add(Duration::ZERO);
         self.last_ms.fetch_max(now_ms, Relaxed);
     }
 
-    /// What the version takes of the node's memory when it is loaded.
-    pub(crate) fn takes(&self, memory_bytes: u64) {
+    /// Sets the version's memory usage at load.
+    pub(crate) fn set_memory(&self, memory_bytes: u64) {
         self.memory_bytes.store(memory_bytes, Relaxed);
         self.grown_bytes.store(0, Relaxed);
     }
 
-    /// A session keeps `now` bytes for larger inputs, and not `before` any more.
+    /// Records that a session's extra memory for larger inputs changed from `before` to `now` bytes.
     pub(crate) fn grew(&self, before: u64, now: u64) {
         let changed = |grown: u64| Some(grown.saturating_add(now).saturating_sub(before));
-        // The closure always gives a value.
+        // Cannot fail: the closure always returns `Some`.
         let _ = self.grown_bytes.fetch_update(Relaxed, Relaxed, changed);
     }
 
-    /// What its sessions keep beyond [`Self::takes`].
+    /// Returns the sessions' memory growth since [`Self::set_memory`].
     pub(crate) fn grown_bytes(&self) -> u64 {
         self.grown_bytes.load(Relaxed)
     }
 
-    /// The model ran. What [`Self::answered`] and [`Self::failed`] are told, they count themselves.
+    /// Records runs of the model. [`Self::record_success`] and [`Self::failed`] already do so for their own runs.
     pub(crate) fn ran(&self, runs: &[Run], now_ms: u64) {
         if runs.is_empty() {
             return;
@@ -207,7 +207,7 @@ impl Counters {
         }
     }
 
-    /// What it took until now of the node's sessions, and of its callers' patience.
+    /// Returns the version's cumulative session time and queue delay.
     pub(crate) fn usage(&self, id: &VersionId) -> ModelUsage {
         let parts = self.sizes.iter().flat_map(|size| [&size.input, &size.infer, &size.output]);
         let time = |ns: u64| Duration::from_nanos(ns);
@@ -222,7 +222,7 @@ impl Counters {
         }
     }
 
-    /// The place of a size, taken if it is new and one is left.
+    /// Returns the entry of a batch size, and claims a free one for a new size. `None` if all are taken.
     fn size(&self, rows: u64) -> Option<&Size> {
         let rows = rows.max(1);
         self.sizes.iter().find(|size| match size.rows.compare_exchange(0, rows, Relaxed, Relaxed) {
@@ -231,7 +231,7 @@ impl Counters {
         })
     }
 
-    /// Everything so far, under the version's name.
+    /// Returns a snapshot of the counters.
     pub(crate) fn read(&self, id: &VersionId) -> ModelStatistics {
         let mut batches: Vec<_> = self.sizes.iter().filter_map(batch).collect();
         batches.sort_by_key(|batch| batch.batch_size);
@@ -260,13 +260,13 @@ impl Counters {
     }
 }
 
-/// The wall's clock, in milliseconds since 1970.
+/// Returns the wall-clock time in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
     let since = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The counts up to the last level that has one.
+/// Returns the counts without trailing zeros.
 fn shed(counts: &[AtomicU64]) -> Vec<u64> {
     let mut counts: Vec<u64> = counts.iter().map(|count| count.load(Relaxed)).collect();
     counts.truncate(counts.iter().rposition(|count| *count != 0).map_or(0, |last| last + 1));
@@ -283,7 +283,7 @@ fn batch(size: &Size) -> Option<BatchStatistics> {
     })
 }
 
-/// Shortens a list to what fits an answer: past it, runs are not told by size.
+/// Truncates the statistics per batch size so that the list fits a response.
 pub(crate) fn fitting(mut models: Vec<ModelStatistics>) -> Vec<ModelStatistics> {
     let heads: usize = models.iter().map(|model| VERSION_BYTES + model.name.as_str().len()).sum();
     let mut left = ANSWER_LIST_BYTES_MAX.saturating_sub(heads) / SIZE_BYTES;
@@ -314,7 +314,7 @@ mod tests {
     fn a_call_counts_once_however_often_its_model_ran() {
         let counters = Counters::default();
         let ns = Duration::from_nanos;
-        counters.answered(&[run(32), run(8)], ns(5), ns(1000), 77);
+        counters.record_success(&[run(32), run(8)], ns(5), ns(1000), 77);
         counters.failed(&Fault::new(FaultCode::InferenceFailed, "x"), &[], ns(40), 99);
         let read = counters.read(&id("weld"));
         assert_eq!((read.inference_count, read.execution_count, read.last_inference_ms), (40, 2, 77));
@@ -333,7 +333,7 @@ mod tests {
         let ns = Duration::from_nanos;
         let own = |rows| Run { rows, ..run(6) };
         counters.ran(&[run(6)], 77);
-        [1, 2, 3].into_iter().for_each(|rows| counters.answered_of(&own(rows), ns(5), ns(1000)));
+        [1, 2, 3].into_iter().for_each(|rows| counters.record_batched_success(&own(rows), ns(5), ns(1000)));
         let read = counters.read(&id("weld"));
         let spent = |count, ns| Spent { count, ns };
         assert_eq!((read.inference_count, read.execution_count, read.last_inference_ms), (6, 1, 77));
@@ -357,7 +357,7 @@ mod tests {
         counters.rejected();
         counters.shed(1, ns(0));
         counters.stopped();
-        counters.takes(90);
+        counters.set_memory(90);
         counters.grew(0, 20);
         counters.grew(20, 9);
         counters.looked_up(true, ns(2));
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn callers_cannot_make_the_list_of_sizes_long() {
         let counters = Counters::default();
-        (1..1000).for_each(|rows| counters.answered(&[run(rows)], Duration::ZERO, Duration::ZERO, 1));
+        (1..1000).for_each(|rows| counters.record_success(&[run(rows)], Duration::ZERO, Duration::ZERO, 1));
         let read = counters.read(&id("weld"));
         assert_eq!((read.batches.len(), read.execution_count), (SIZES_MAX, 999));
     }

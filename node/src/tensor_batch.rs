@@ -56,7 +56,7 @@ pub(crate) fn join(requests: &[&[Tensor]]) -> Result<Vec<Tensor>, InvalidTensor>
         parts().for_each(|part| {
             bytes.fill(&part.bytes);
         });
-        // Each part was validated on arrival, so the concatenation is valid too.
+        // Each input was validated on arrival, so the concatenation is valid too.
         let name = input.name.clone();
         let shape = Shape::new(dims)?;
         Ok(Tensor { name, datatype: input.datatype, shape, bytes: bytes.freeze() })
@@ -81,7 +81,7 @@ pub(crate) fn split(outputs: &[Tensor], rows: &[u64]) -> Result<Vec<Vec<Tensor>>
     Ok(parts)
 }
 
-/// Returns the byte offset at which each request's part of `output` ends.
+/// Returns the byte offset at which each request's slice of `output` ends.
 fn end_offsets(output: &Tensor, rows: &[u64]) -> Result<Vec<usize>, SplitError> {
     let expected = rows.iter().sum();
     let actual = output.shape.dims().first().copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Tells when a group of threads has ended.
+//! Waits for a group of threads to exit.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -7,18 +7,18 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 /// Held by a thread while it lives; never sent on.
 pub(crate) type ThreadGuard = Sender<Infallible>;
 
-/// Tells when every thread that held a [`ThreadGuard`] has ended.
+/// Signals when every thread that held a [`ThreadGuard`] has exited.
 #[derive(Clone)]
 pub(crate) struct ThreadsEnded(Receiver<Infallible>);
 
 impl ThreadsEnded {
-    /// What the threads hold, and what tells of their end.
+    /// Creates a guard for the threads to clone, and the handle that waits for them.
     pub(crate) fn pair() -> (ThreadGuard, Self) {
         let (alive, ended) = bounded(0);
         (alive, Self(ended))
     }
 
-    /// Whether they have ended within this time.
+    /// Waits up to `time`, and returns whether all threads have exited.
     pub(crate) fn within(&self, time: Duration) -> bool {
         matches!(self.0.recv_timeout(time), Err(RecvTimeoutError::Disconnected))
     }

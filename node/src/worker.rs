@@ -1,7 +1,8 @@
-//! The thread that owns a session: takes calls up, runs them, answers them.
+//! The thread that owns a session: dequeues calls, runs them and responds.
 //!
-//! One call runs with its inputs as they were received. Several run together ([`Work::together`]); when that fails, each
-//! runs alone, so that an error meets only its cause. A run is stopped on the way when nobody waits for it any more.
+//! A single call runs on its inputs as received. Several run as a batch ([`Work::run_batch`]). If that fails, each runs
+//! alone, so that an error affects only the call that caused it. A run is aborted once all its calls are cancelled or
+//! expired.
 
 mod coordinator;
 mod joint_run;
@@ -19,7 +20,7 @@ use lineside_wire::{Fault, FaultCode, NodeId};
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-use self::{joint_run::JointRun, work::Work};
+use self::{joint_run::BatchOutcome, work::Work};
 use crate::{
     batcher::WaitingRequest,
     cache::ResponseCache,
@@ -35,21 +36,22 @@ use crate::{
 
 /// The thread that owns one session, and runs requests on it.
 pub(crate) struct Worker {
-    /// Which of the version's sessions is its own.
+    /// The index of the worker's session.
     pub(crate) number: usize,
-    pub(crate) post: Post,
+    pub(crate) resources: WorkerResources,
     pub(crate) reopen: Arc<ReopenSession>,
     pub(crate) lost: Arc<OnSessionLost>,
-    /// Of the version, whose unload waits for its workers, and of the node. Last, so that the session is freed before.
+    /// The guards that the version's unload and the node's shutdown wait for. Declared last, so that the session is
+    /// freed first.
     pub(crate) _alive: (ThreadGuard, ThreadGuard),
 }
 
-/// What a worker serves with.
-pub(crate) struct Post {
+/// The resources that a worker uses to serve requests.
+pub(crate) struct WorkerResources {
     pub(crate) id: VersionId,
     pub(crate) node: NodeId,
     pub(crate) execution: Option<lineside_wire::ExecutionInfo>,
-    /// Where a run can be stopped.
+    /// Lets the canceller abort the worker's run.
     pub(crate) slot: Arc<Slot>,
     pub(crate) instances: Arc<Instances>,
     pub(crate) tasks: Arc<Tasks>,
@@ -58,30 +60,30 @@ pub(crate) struct Post {
     pub(crate) counters: Arc<Counters>,
     pub(crate) queue: Arc<ModelQueue>,
     pub(crate) scheduler: Arc<Scheduler>,
-    pub(crate) watch: Arc<Canceller>,
+    pub(crate) canceller: Arc<Canceller>,
 }
 
 impl Worker {
-    /// Serves until the version is dropped and nobody waits, or the session is lost for good.
+    /// Serves until the version is dropped and its queue is drained, or the session is permanently lost.
     pub(crate) fn run(self) {
         yield_to_the_network();
 
-        while let Some(batch) = self.post.scheduler.next() {
+        while let Some(batch) = self.resources.scheduler.next() {
             // A request of a sequence runs alone.
             let sequence = batch.first().and_then(|first| first.meta.sequence.clone());
-            let (mut own, is_broken) = match self.post.instances.of_worker(self.number).claim() {
+            let (mut own, is_broken) = match self.resources.instances.of_worker(self.number).claim() {
                 Ok(own) => (own, false),
                 Err(broken) => (broken, true),
             };
-            // Whatever fails here: the scheduler must hear of the sequence's end, and the session must not be lost unsaid.
+            // Even after a panic, the sequence must advance and a lost session must be reported.
             let served = guarded(|| self.serve(&mut own, is_broken, batch))
                 .unwrap_or_else(|panic| self.renew(&mut own, &panic));
             if let Some(sequence) = sequence {
-                self.post.scheduler.advance_sequence(&sequence);
+                self.resources.scheduler.advance_sequence(&sequence);
             }
             own.count_memory();
             if let Err(reason) = served {
-                let VersionId { name, version } = &self.post.id;
+                let VersionId { name, version } = &self.resources.id;
                 warn!(model = %name, %version, reason, "a session is lost");
                 return (self.lost)(&format!(
                     "a session panicked and could not be opened again: {reason}; load the model again"
@@ -90,10 +92,10 @@ impl Worker {
         }
     }
 
-    /// Runs and answers what was taken up together.
+    /// Runs a batch and responds to its calls.
     ///
     /// # Errors
-    /// The session is lost, with the reason. Everybody has been answered.
+    /// Returns the reason if the session is lost. Every call has had a response.
     fn serve(
         &self,
         own: &mut LockedSession,
@@ -101,24 +103,24 @@ impl Worker {
         batch: Vec<WaitingRequest<QueuedRequest>>,
     ) -> Result<(), String> {
         let taken = Instant::now();
-        let work = Work { post: &self.post, taken };
+        let work = Work { resources: &self.resources, taken };
         let mut jobs = work.wanted(batch);
         if is_broken && let Err(reason) = self.renew(own, "while another worker was using the session") {
             self.reject(jobs, taken);
             return Err(reason);
         }
         if jobs.len() > 1 {
-            match work.together(own.session.as_mut(), jobs) {
-                JointRun::Answered => return Ok(()),
-                JointRun::Panicked(panic) => return self.renew(own, &panic),
-                JointRun::Apart(apart) => jobs = apart,
+            match work.run_batch(own.session.as_mut(), jobs) {
+                BatchOutcome::Completed => return Ok(()),
+                BatchOutcome::Panicked(panic) => return self.renew(own, &panic),
+                BatchOutcome::RunSingly(apart) => jobs = apart,
             }
         }
         let mut jobs = jobs.into_iter();
         while let Some(mut job) = jobs.next() {
-            let work = Work { post: &self.post, taken };
+            let work = Work { resources: &self.resources, taken };
             Permit::start_batch([&mut job.permit], taken);
-            let Err(panic) = work.alone(own.session.as_mut(), job) else { continue };
+            let Err(panic) = work.run_single(own.session.as_mut(), job) else { continue };
             if let Err(reason) = self.renew(own, &panic) {
                 self.reject(jobs, taken);
                 return Err(reason);
@@ -127,21 +129,21 @@ impl Worker {
         Ok(())
     }
 
-    /// Answers the calls that a lost session was to run.
+    /// Fails the calls that a lost session would have run.
     fn reject(&self, jobs: impl IntoIterator<Item = QueuedRequest>, taken: Instant) {
-        let text = format!("{} lost its session; see the node's log", self.post.id.name);
+        let text = format!("{} lost its session; see the node's log", self.resources.id.name);
         let fault = Fault::new(FaultCode::ModelUnavailable, text);
-        let work = Work { post: &self.post, taken };
-        jobs.into_iter().for_each(|job| work.turn_away(job, &fault));
+        let work = Work { resources: &self.resources, taken };
+        jobs.into_iter().for_each(|job| work.reject(job, &fault));
     }
 
-    /// Replaces a session that panicked: what it left behind is not to be trusted.
+    /// Replaces a session that panicked, since its state cannot be trusted.
     fn renew(&self, own: &mut LockedSession, panic: &str) -> Result<(), String> {
-        let VersionId { name, version } = &self.post.id;
+        let VersionId { name, version } = &self.resources.id;
         error!(model = %name, %version, panic, "the backend panicked");
         let opened = guarded(|| (self.reopen)())?;
         let old = std::mem::replace(&mut own.session, opened.map_err(|error| error.to_string())?);
-        self.post.slot.renew(own.session.stopper());
+        self.resources.slot.renew(own.session.stopper());
         guarded(|| drop(old))
     }
 }

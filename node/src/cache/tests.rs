@@ -1,4 +1,4 @@
-//! What is the same request, and how much is kept.
+//! Tests of cache keys and of the size limit.
 
 use lineside_node_repository::settings::Span;
 use lineside_wire::{Datatype, Parameters, Task};
@@ -40,7 +40,7 @@ fn everything_that_changes_an_answer_changes_the_key() {
         key(|_, _| {}),
         key(|params, _| params.outputs = vec!["y".to_owned()]),
         key(|params, _| params.outputs = vec!["y".to_owned(), "z".to_owned()]),
-        // Outputs come in the order in which they are asked for.
+        // Outputs are returned in the requested order.
         key(|params, _| params.outputs = vec!["z".to_owned(), "y".to_owned()]),
         key(|params, _| params.outputs = vec!["yz".to_owned()]),
         key(|params, _| drop(params.parameters.insert("top_k".to_owned(), Parameter::Integer(1)))),
@@ -75,7 +75,7 @@ fn a_large_request_has_no_key() {
 fn what_changes_no_answer_changes_no_key() {
     let plain = key(|_, _| {});
     assert_eq!(key(|_, inputs| inputs.reverse()), plain);
-    // A cache is one version's.
+    // Each version has its own cache.
     assert_eq!(key(|params, _| params.version = Some(lineside_wire::ModelVersion(3))), plain);
 }
 
@@ -84,7 +84,7 @@ fn an_answer_is_given_again_as_it_was_and_holds_nothing_else() {
     let cache = cache(1 << 20);
     let one = key(|_, _| {});
     assert_eq!(cache.get(&one), None);
-    // The rows of two requests, in one piece of memory.
+    // The rows of two requests, in one allocation.
     let joined = Bytes::from(vec![7; 4]);
     let mine = Tensor::new("y", Datatype::Uint8, vec![2], joined.slice(..2)).unwrap();
     cache.put(one, std::slice::from_ref(&mine));
@@ -113,7 +113,7 @@ fn an_answer_is_kept_no_longer_than_its_lifetime() {
     cache.put(one, &[tensor("y", &[7])]);
     let gone = (0..1_000_000).any(|_| cache.get(&one).is_none());
     assert!(gone);
-    // As long as anybody can write it down.
+    // The longest lifetime that can be configured.
     let lifetime = Some(Span(Duration::from_secs(u64::MAX)));
     assert!(ResponseCache::new(&Cache { bytes_max: 1, lifetime }).is_some());
 }
@@ -126,14 +126,14 @@ fn without_bytes_there_is_no_cache() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
-    fn it_never_holds_more_than_it_may(answers in prop::collection::vec((any::<u8>(), 0..900_usize), 1..100)) {
+    fn it_never_holds_more_than_it_may(responses in prop::collection::vec((any::<u8>(), 0..900_usize), 1..100)) {
         let cache = cache(8_000);
-        for (which, length) in answers {
+        for (which, length) in responses {
             let one = key(|_, inputs| inputs[0] = tensor("a", &[which]));
             cache.put(one, &[tensor("y", &vec![which; length])]);
-            prop_assert!(cache.answers.weighted_size() <= 8_000);
-            if let Some(answer) = cache.get(&one) {
-                prop_assert!(answer[0].bytes.iter().all(|byte| *byte == which));
+            prop_assert!(cache.responses.weighted_size() <= 8_000);
+            if let Some(response) = cache.get(&one) {
+                prop_assert!(response[0].bytes.iter().all(|byte| *byte == which));
             }
         }
     }

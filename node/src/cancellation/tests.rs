@@ -1,4 +1,4 @@
-//! That a stop hits its own run and no other, and that no deadline is slept through.
+//! Tests that a stop aborts only its own run, and that no deadline is missed.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -9,34 +9,34 @@ use super::*;
 /// An injected clock for the tests of a whole node, whose threads do not follow tokio's paused one.
 impl Canceller {
     /// Does what the thread would do at `now`.
-    pub(crate) async fn look_at(&self, now: Instant) {
-        let locked = Next::At(now + LOOK_PAUSE);
-        let look = async || self.board.versions.load().iter().all(|version| version.look(now) != locked);
-        eventually("a sweep of every queue", look).await;
+    pub(crate) async fn poll_at(&self, now: Instant) {
+        let locked = Next::At(now + POLL_INTERVAL_MIN);
+        let poll = async || self.shared.versions.load().iter().all(|version| version.poll(now) != locked);
+        eventually("a sweep of every queue", poll).await;
     }
 
     /// When the thread's timer fires, if it is set.
     pub(crate) fn next_wake(&self) -> Option<Instant> {
-        let wake = self.board.next_wake.load(Ordering::Relaxed);
-        (wake != NEVER).then(|| self.board.began + Duration::from_nanos(wake))
+        let wake = self.shared.next_wake.load(Ordering::Relaxed);
+        (wake != NEVER).then(|| self.shared.began + Duration::from_nanos(wake))
     }
 
     /// Whether any session has a run that can be stopped.
     pub(crate) fn has_run(&self) -> bool {
-        let versions = self.board.versions.load();
+        let versions = self.shared.versions.load();
         let slots = versions.iter().flat_map(|version| &version.slots);
         slots.filter_map(Weak::upgrade).any(|slot| !slot.lock().running.is_empty())
     }
 }
 
-/// Says whether the session was told to stop.
+/// Records whether and how often the session was stopped.
 #[derive(Default)]
-struct Brake {
+struct TestStopper {
     on: AtomicBool,
     stops: AtomicUsize,
 }
 
-impl Stopper for Brake {
+impl Stopper for TestStopper {
     fn stop(&self) {
         self.on.store(true, Ordering::SeqCst);
         self.stops.fetch_add(1, Ordering::SeqCst);
@@ -47,9 +47,9 @@ impl Stopper for Brake {
     }
 }
 
-fn slot() -> (Arc<Brake>, Slot) {
-    let brake = Arc::new(Brake::default());
-    (Arc::clone(&brake), Slot::new(Arc::clone(&brake) as _))
+fn slot() -> (Arc<TestStopper>, Slot) {
+    let stopper = Arc::new(TestStopper::default());
+    (Arc::clone(&stopper), Slot::new(Arc::clone(&stopper) as _))
 }
 
 fn one(deadline: Instant) -> RunningCall {
@@ -62,100 +62,100 @@ fn running(deadline: Instant) -> [RunningCall; 1] {
 
 #[test]
 fn a_run_is_stopped_once_and_its_session_can_be_used_again() {
-    let (brake, slot) = slot();
+    let (stopper, slot) = slot();
     let (now, later) = (Instant::now(), Instant::now() + PATIENCE);
-    assert_eq!(slot.look(now), None, "an idle session is left alone");
+    assert_eq!(slot.poll(now), None, "an idle session is left alone");
 
     slot.begin(running(later));
-    assert_eq!(slot.look(now), Some(later));
+    assert_eq!(slot.poll(now), Some(later));
     assert!(!slot.end());
 
     let wanted = one(later);
     slot.begin([wanted.clone()]);
     wanted.cancelled.set();
-    assert_eq!([slot.look(now), slot.look(now)], [None; 2]);
-    assert_eq!((brake.on.load(Ordering::SeqCst), brake.stops.load(Ordering::SeqCst)), (true, 1));
+    assert_eq!([slot.poll(now), slot.poll(now)], [None; 2]);
+    assert_eq!((stopper.on.load(Ordering::SeqCst), stopper.stops.load(Ordering::SeqCst)), (true, 1));
     assert!(slot.end());
-    assert!(!brake.on.load(Ordering::SeqCst));
-    assert_eq!(slot.look(now), None, "what has ended is not stopped");
+    assert!(!stopper.on.load(Ordering::SeqCst));
+    assert_eq!(slot.poll(now), None, "what has ended is not stopped");
 
     slot.begin(running(now));
-    assert_eq!(slot.look(now), None, "at its deadline, a run is too late");
-    slot.renew(Arc::new(Brake::default()));
+    assert_eq!(slot.poll(now), None, "at its deadline, a run is too late");
+    slot.renew(Arc::new(TestStopper::default()));
     assert!(!slot.end(), "the session was replaced");
-    assert_eq!(brake.stops.load(Ordering::SeqCst), 2);
+    assert_eq!(stopper.stops.load(Ordering::SeqCst), 2);
 }
 
 #[test]
 fn a_joined_run_is_stopped_when_the_last_of_its_callers_is_gone() {
-    let (brake, slot) = slot();
+    let (stopper, slot) = slot();
     let now = Instant::now();
     let [soon, later] = [1, 2].map(|times| now + times * PATIENCE);
     let all = [one(soon), one(later), one(later)];
     slot.begin(all.clone());
-    assert_eq!(slot.look(now), Some(later));
+    assert_eq!(slot.poll(now), Some(later));
     all[1].cancelled.set();
-    assert_eq!(slot.look(soon), Some(later), "one of two is late, and one waits");
+    assert_eq!(slot.poll(soon), Some(later), "one of two is late, and one waits");
     all[2].cancelled.set();
-    assert_eq!(slot.look(now), Some(soon), "the last that waits decides");
-    assert_eq!(slot.look(soon), None);
+    assert_eq!(slot.poll(now), Some(soon), "the last that waits decides");
+    assert_eq!(slot.poll(soon), None);
     assert!(slot.end());
     slot.begin(running(later));
-    assert_eq!(slot.look(soon), Some(later), "of those before, none is left");
+    assert_eq!(slot.poll(soon), Some(later), "of those before, none is left");
     assert!(!slot.end());
-    assert_eq!(brake.stops.load(Ordering::SeqCst), 1);
+    assert_eq!(stopper.stops.load(Ordering::SeqCst), 1);
 }
 
 #[test]
 fn a_stop_never_hits_the_next_run() {
-    let (brake, slot) = slot();
+    let (stopper, slot) = slot();
     let slot = Arc::new(slot);
     let ends = Arc::new(AtomicBool::new(false));
-    let looking = {
+    let poller = {
         let slot = Arc::clone(&slot);
         let ends = Arc::clone(&ends);
         thread::spawn(move || {
             while !ends.load(Ordering::Acquire) {
-                slot.look(Instant::now());
+                slot.poll(Instant::now());
             }
         })
     };
     let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3600));
     let mut stopped = 0;
     for round in 0..20_000 {
-        // Every other run is wanted: it must find the brake off, and off it must stay.
+        // Every other run has a distant deadline, and must never see the stop flag set.
         let wanted = round % 2 == 0;
         slot.begin(running(if wanted { later } else { now }));
         if wanted {
-            assert!(!brake.on.load(Ordering::SeqCst));
+            assert!(!stopper.on.load(Ordering::SeqCst));
         }
         let was_stopped = slot.end();
         assert!(!(wanted && was_stopped));
         stopped += usize::from(was_stopped);
-        assert!(!brake.on.load(Ordering::SeqCst));
+        assert!(!stopper.on.load(Ordering::SeqCst));
     }
     ends.store(true, Ordering::Release);
-    looking.join().unwrap();
-    assert_eq!(brake.stops.load(Ordering::SeqCst), stopped);
+    poller.join().unwrap();
+    assert_eq!(stopper.stops.load(Ordering::SeqCst), stopped);
 }
 
-/// A watch, and a version of one session that it watches.
+/// A canceller that monitors a version with one session.
 struct Fixture {
-    watch: Arc<Canceller>,
+    canceller: Arc<Canceller>,
     scheduler: Arc<Scheduler>,
     slot: Arc<Slot>,
-    brake: Arc<Brake>,
+    stopper: Arc<TestStopper>,
 }
 
 impl Fixture {
     fn new() -> (Self, crate::thread_guard::ThreadsEnded) {
         let (alive, ended) = crate::thread_guard::ThreadsEnded::pair();
-        let watch = Canceller::start(alive).unwrap();
+        let canceller = Canceller::start(alive).unwrap();
         let (_, scheduler) = Scheduler::new(crate::batcher::BatchRules::default(), 1);
         let scheduler = Arc::new(scheduler);
-        let (brake, slot) = slot();
+        let (stopper, slot) = slot();
         let slot = Arc::new(slot);
-        watch.add(WatchedVersion {
+        canceller.add(WatchedVersion {
             node: NodeId::from_bytes([1; 16]),
             name: "press".parse().unwrap(),
             counters: Arc::default(),
@@ -164,13 +164,13 @@ impl Fixture {
             slots: vec![Arc::downgrade(&slot)],
             sequences: None,
         });
-        (Self { watch, scheduler, slot, brake }, ended)
+        (Self { canceller, scheduler, slot, stopper }, ended)
     }
 
-    /// Spins, so that the next run begins while the thread is still in the look that stopped this one.
+    /// Spins, so that the next run begins while the thread is still in the poll that stopped this one.
     fn until_stopped(&self) {
         let late = Instant::now() + PATIENCE;
-        while !self.brake.on.load(Ordering::SeqCst) {
+        while !self.stopper.on.load(Ordering::SeqCst) {
             assert!(Instant::now() < late, "a deadline was slept through");
             thread::yield_now();
         }
@@ -182,13 +182,13 @@ impl Fixture {
 fn no_deadline_is_slept_through_however_runs_and_looks_meet() {
     let (fixture, ended) = Fixture::new();
     for round in 0..2_000 {
-        // Now and then while the thread looks, now and then while it sleeps for something much later.
+        // Deadlines arrive both while the thread polls and while it sleeps until a much later one.
         let far = Instant::now() + Duration::from_secs(3600);
-        fixture.watch.by(far);
+        fixture.canceller.wake_by(far);
         (0..round % 64).for_each(|_| std::hint::spin_loop());
         let deadline = Instant::now() + Duration::from_micros(round % 7 * 50);
         fixture.slot.begin(running(deadline));
-        fixture.watch.by(deadline);
+        fixture.canceller.wake_by(deadline);
         fixture.until_stopped();
     }
     drop(fixture);
@@ -198,8 +198,8 @@ fn no_deadline_is_slept_through_however_runs_and_looks_meet() {
 #[test]
 fn a_version_that_is_gone_is_forgotten() {
     let (fixture, _ended) = Fixture::new();
-    let Fixture { watch, scheduler, slot, .. } = fixture;
+    let Fixture { canceller, scheduler, slot, .. } = fixture;
     drop((scheduler, slot));
-    watch.look();
-    eventually_blocking("no watched version", || watch.board.versions.load().is_empty());
+    canceller.wake();
+    eventually_blocking("no watched version", || canceller.shared.versions.load().is_empty());
 }

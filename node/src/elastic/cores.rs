@@ -1,4 +1,4 @@
-//! How many of a node's cores compute, over all its models.
+//! Counts a node's busy cores across all its models.
 
 use std::{
     num::NonZeroUsize,
@@ -9,17 +9,17 @@ use std::{
 use lineside_node_generation::RunningGenerations;
 use lineside_node_runtime::line::LineGate;
 
-/// The cores of a node. A request's own run waits only for an inspection, and help is limited to those that are idle.
+/// The cores of a node. A request's own run waits only for an inspection, and only idle cores can be borrowed.
 #[derive(Debug)]
 pub(crate) struct Cores {
     total: usize,
     busy: AtomicUsize,
     generations: RunningGenerations,
-    /// The same cores as inspections count them: as if there were no other work, which gives way.
+    /// A separate count of the same cores for inspections. It ignores other work, which yields to them.
     of_line: Option<Box<Self>>,
 }
 
-/// Counts as busy until it is dropped.
+/// Counts cores as busy until dropped.
 #[must_use]
 pub(super) struct CorePermit<'a> {
     cores: &'a Cores,
@@ -75,7 +75,7 @@ impl Cores {
         self.idle() + 1 == self.total
     }
 
-    /// Whether a request has come that needs a borrowed core.
+    /// Returns whether another request needs a borrowed core.
     pub(super) fn is_overbooked(&self) -> bool {
         self.total < self.taken() || self.generations.count() > 0
     }

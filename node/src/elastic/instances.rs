@@ -1,4 +1,4 @@
-//! The sessions of a version. Each belongs to one worker, and is lent to the others while that one is idle.
+//! The sessions of a version. Each belongs to one worker, and is lent to the others while its owner is idle.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, TryLockError,
@@ -10,20 +10,20 @@ use lineside_node_runtime::{backend::Session, line::LineGate, measure::RunTime};
 use super::{Cores, run_times::RunTimes, split::Splitting};
 use crate::statistics::Counters;
 
-/// What a version may do with idle cores, as decided when it was loaded. The default is nothing.
+/// What a version may do with idle cores, as decided when it was loaded. By default it uses none.
 #[derive(Default)]
 pub(crate) struct Elasticity {
     /// Whether a request may use more cores than its own session has.
     pub(crate) is_enabled: bool,
     /// The session that runs on all cores, and their number.
     pub(crate) wide: Option<(Box<dyn Session>, u32)>,
-    /// Fewest rows of one part of a split run. `None` unless rows are known to be independent of each other.
-    pub(crate) part_rows_min: Option<u64>,
-    /// A run on one core, where one was measured.
+    /// Minimum rows per shard of a split run. `None` unless rows are known to be independent.
+    pub(crate) shard_rows_min: Option<u64>,
+    /// A single-core run, if one was measured.
     pub(crate) measured: Option<RunTime>,
 }
 
-/// The sessions of one version, and what its workers have learnt about its runs.
+/// The sessions of one version, and its observed run times.
 pub(crate) struct Instances {
     pub(super) own: Vec<Instance>,
     pub(super) wide: Option<(Instance, u32)>,
@@ -39,11 +39,11 @@ pub(crate) struct Instances {
 /// A session, for one thread at a time.
 pub(crate) struct Instance {
     state: Mutex<LockedSession>,
-    /// Its worker waits for it: a borrower starts no further part.
+    /// Set while the owning worker waits for the session, so that a borrower starts no further shard.
     is_claimed: AtomicBool,
 }
 
-/// A session, and the memory that the statistics know it to have grown by.
+/// A session, and its memory growth as last recorded in the statistics.
 pub(crate) struct LockedSession {
     pub(crate) session: Box<dyn Session>,
     grown_bytes: u64,
@@ -58,7 +58,7 @@ impl Instances {
         cores: Arc<Cores>,
         counters: &Arc<Counters>,
     ) -> Self {
-        let Elasticity { is_enabled, wide, part_rows_min, measured } = elasticity;
+        let Elasticity { is_enabled, wide, shard_rows_min, measured } = elasticity;
         let instance = |session| Instance {
             state: Mutex::new(LockedSession { session, grown_bytes: 0, counters: Arc::clone(counters) }),
             is_claimed: AtomicBool::new(false),
@@ -71,7 +71,7 @@ impl Instances {
             is_enabled,
             is_on_cpu,
             threads: threads.max(1) as usize,
-            splitting: Splitting::new(part_rows_min),
+            splitting: Splitting::new(shard_rows_min),
             cores,
             times: Mutex::new(times),
         }
@@ -86,7 +86,7 @@ impl Instances {
         self.cores.line()
     }
 
-    /// The cores that an inspection with this version keeps from other work.
+    /// Returns how many cores an inspection with this version reserves.
     pub(crate) fn line_cores(&self) -> usize {
         if self.wide.is_some() { self.cores.total() } else { self.threads }
     }
@@ -97,14 +97,14 @@ impl Instances {
         work()
     }
 
-    /// Held for one lookup, and only around runs that could use more cores.
+    /// Locks the run times. The lock is held for one lookup, and only around runs that could use more cores.
     pub(super) fn times(&self) -> MutexGuard<'_, RunTimes> {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Instance {
-    /// Gives its worker the session, at the latest after the part that a borrower runs on it.
+    /// Locks the session for its own worker, waiting at most for a borrower's current shard.
     ///
     /// # Errors
     /// The backend panicked under a borrower: the session must be replaced.
@@ -125,7 +125,7 @@ impl Instance {
         })
     }
 
-    /// `None` while it is in use or wanted, and after a panic in it.
+    /// Locks the session for a borrower. Returns `None` if it is in use, claimed or poisoned by a panic.
     pub(super) fn borrow(&self) -> Option<MutexGuard<'_, LockedSession>> {
         if self.is_claimed() { None } else { self.state.try_lock().ok() }
     }
@@ -140,7 +140,7 @@ impl Instance {
 }
 
 impl LockedSession {
-    /// Tells the statistics what its latest runs did to its memory.
+    /// Records the session's memory growth in the statistics.
     pub(crate) fn count_memory(&mut self) {
         let before = std::mem::replace(&mut self.grown_bytes, self.session.grown_bytes());
         if before != self.grown_bytes {

@@ -1,6 +1,6 @@
-//! How long a model's runs take on one core, by the size of their inputs, and whether wide runs pay. Pure.
+//! Tracks a model's single-core run time by input size, and whether wide runs are faster. Pure.
 //!
-//! The shortest time of each size counts: whatever slows a run down comes from elsewhere on the machine.
+//! Only the shortest time per size is kept, since any slowdown is interference from elsewhere on the machine.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,8 +9,8 @@ use lineside_node_runtime::measure::RunTime;
 /// Shortest run that gains from more cores. Below it, waking their threads costs what they save.
 pub(crate) const LONG_RUN: Duration = Duration::from_millis(2);
 
-/// Wide runs in a row that were no faster than one core, after which wide runs pause. Either the model's operators do not
-/// divide, or other programs have the cores.
+/// Consecutive wide runs that were no faster than one core, after which wide runs pause. Either the model's operators
+/// do not parallelise, or other programs occupy the cores.
 const LOSSES_MAX: u32 = 5;
 
 /// Runs on one core before a wide run is tried again.
@@ -18,14 +18,14 @@ const PAUSE_RUNS: u32 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct RunTimes {
-    /// By [`size_class`], of which there are 256.
+    /// The shortest run in each [`size_class`], of which there are 256.
     shortest: BTreeMap<u32, RunTime>,
     losses: u32,
     paused_runs: u32,
 }
 
 impl RunTimes {
-    /// The least that a run takes on one core: larger inputs take no less time than smaller ones.
+    /// Returns a lower bound of the single-core run time: larger inputs take no less time than smaller ones.
     pub(super) fn at_least(&self, input_bytes: u64) -> Duration {
         self.nearest(input_bytes).map_or(Duration::ZERO, |known| known.took)
     }
@@ -56,7 +56,7 @@ impl RunTimes {
         if self.losses == LOSSES_MAX {
             (self.losses, self.paused_runs) = (0, PAUSE_RUNS);
         }
-        // What was known came from a busy machine, and no run on one core would follow to correct it.
+        // The recorded time came from a busy machine, and no single-core run would follow to correct it.
         if at_most < known.took {
             self.ran(RunTime { took: at_most, ..run });
         }

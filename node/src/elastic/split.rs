@@ -1,4 +1,4 @@
-//! The parts of one request, run side by side on idle sessions.
+//! Splits a request into shards, and runs them in parallel on idle sessions.
 
 use std::{
     cmp::Reverse,
@@ -17,29 +17,29 @@ use tracing::warn;
 use super::{ElasticSession, input_bytes, run_times::LONG_RUN, timed};
 use crate::tensor_batch::{join, split};
 
-/// Most parts of a split run for each core: small parts end at about the same time, and give a borrowed session back soon.
-const PARTS_PER_CORE: u64 = 4;
+/// Maximum shards per core. Small shards finish at about the same time, and release a borrowed session quickly.
+const SHARDS_PER_CORE: u64 = 4;
 
 /// Whether a version's rows may be split.
 pub(super) struct Splitting {
-    /// Fewest rows of one part; 0 where rows are not split.
-    part_rows_min: AtomicU64,
+    /// Minimum rows per shard; 0 disables splitting.
+    shard_rows_min: AtomicU64,
 }
 
 impl Splitting {
-    pub(super) fn new(part_rows_min: Option<u64>) -> Self {
-        Self { part_rows_min: AtomicU64::new(part_rows_min.unwrap_or(0)) }
+    pub(super) fn new(shard_rows_min: Option<u64>) -> Self {
+        Self { shard_rows_min: AtomicU64::new(shard_rows_min.unwrap_or(0)) }
     }
 
-    /// The most parts that these inputs can be split into.
-    pub(super) fn parts_max(&self, inputs: &[Tensor]) -> u64 {
+    /// Returns the maximum number of shards that `inputs` can be split into.
+    pub(super) fn shards_max(&self, inputs: &[Tensor]) -> u64 {
         rows(inputs)
-            .and_then(|rows| rows.checked_div(self.part_rows_min.load(Ordering::Relaxed)))
+            .and_then(|rows| rows.checked_div(self.shard_rows_min.load(Ordering::Relaxed)))
             .unwrap_or(1)
     }
 
     fn end(&self) {
-        if self.part_rows_min.swap(0, Ordering::Relaxed) != 0 {
+        if self.shard_rows_min.swap(0, Ordering::Relaxed) != 0 {
             warn!(
                 worker = thread::current().name(),
                 "the model does not treat rows independently: its requests are no longer split"
@@ -48,28 +48,28 @@ impl Splitting {
     }
 }
 
-/// The outputs of one part, by its index, and its run.
-type PartResult = (usize, Result<Vec<Tensor>, RunError>, RunTime);
+/// A shard's index, outputs and run time.
+type ShardResult = (usize, Result<Vec<Tensor>, RunError>, RunTime);
 
-/// Hands each part out once, the largest first, so that no core is left alone with a long one at the end.
-struct Parts<'a> {
+/// Hands out each shard once, largest first, so that no long shard is left as a straggler.
+struct Shards<'a> {
     inputs: &'a [Vec<Tensor>],
     wanted: &'a [usize],
     order: Vec<usize>,
     next: AtomicUsize,
 }
 
-impl Parts<'_> {
-    fn run_while(&self, session: &mut dyn Session, goes_on: impl Fn() -> bool) -> Vec<PartResult> {
+impl Shards<'_> {
+    fn run_while(&self, session: &mut dyn Session, should_continue: impl Fn() -> bool) -> Vec<ShardResult> {
         let mut results = Vec::new();
-        // `goes_on` may pause, which would hold back a result that is complete.
+        // `should_continue` may pause, which would hold back a result that is complete.
         while self.next.load(Ordering::Acquire) < self.order.len()
-            && goes_on()
+            && should_continue()
             && let Some(&index) = self.order.get(self.next.fetch_add(1, Ordering::AcqRel))
         {
             let (outputs, run) = timed(session, &self.inputs[index], self.wanted);
             if outputs.is_err() {
-                // The request has failed, so nobody starts another part.
+                // The request has failed, so no further shard starts.
                 self.next.store(self.order.len(), Ordering::Release);
             }
             results.push((index, outputs, run));
@@ -79,8 +79,9 @@ impl Parts<'_> {
 }
 
 impl ElasticSession<'_> {
-    /// Runs all parts, on the own session and on as many others as have an idle core. Also returns the sum of their times.
-    pub(super) fn run_parts(
+    /// Runs all shards on the worker's session, and on one borrowed session per idle core. Also returns the sum of
+    /// their run times.
+    pub(super) fn run_shards(
         &mut self,
         inputs: &[Vec<Tensor>],
         wanted: &[usize],
@@ -88,13 +89,14 @@ impl ElasticSession<'_> {
         let (instances, slot, cores) = (self.instances, self.slot, self.own_core.cores);
         let mut order: Vec<usize> = (0..inputs.len()).collect();
         order.sort_by_key(|index| Reverse(input_bytes(&inputs[*index])));
-        let parts = &Parts { inputs, wanted, order, next: AtomicUsize::new(0) };
+        let shards = &Shards { inputs, wanted, order, next: AtomicUsize::new(0) };
         let help = || {
             let _core = cores.borrow_one()?;
             let (instance, mut lent) = instances.own.iter().find_map(|one| Some((one, one.borrow()?)))?;
-            let goes_on = || !instance.is_claimed() && !cores.is_overbooked();
-            let results = slot
-                .stopping_also(&lent.session.stopper(), || parts.run_while(lent.session.as_mut(), goes_on));
+            let should_continue = || !instance.is_claimed() && !cores.is_overbooked();
+            let results = slot.with_stopper(&lent.session.stopper(), || {
+                shards.run_while(lent.session.as_mut(), should_continue)
+            });
             lent.count_memory();
             results
         };
@@ -102,10 +104,10 @@ impl ElasticSession<'_> {
         let begun = tokio::time::Instant::now();
         let mut results = thread::scope(|scope| {
             let builder = || thread::Builder::new().name("lineside-part".to_owned()).stack_size(STACK_BYTES);
-            // A thread that does not start leaves its parts to the others.
+            // If a thread cannot be spawned, the others run its shards.
             let helpers: Vec<_> =
                 (0..helpers).filter_map(|_| builder().spawn_scoped(scope, help).ok()).collect();
-            let mut results = parts.run_while(self.own, || {
+            let mut results = shards.run_while(self.own, || {
                 self.own_core.give_way();
                 true
             });
@@ -128,12 +130,12 @@ impl ElasticSession<'_> {
         Ok((outputs.collect::<Result<_, _>>()?, one_core))
     }
 
-    /// Runs the rows of a long request in parts. `None` where it must run as a whole.
+    /// Splits a long request by rows and runs the shards. Returns `None` if it must run unsplit.
     pub(super) fn run_split(
         &mut self,
         inputs: &[Tensor],
         wanted: &[usize],
-        parts_max: u64,
+        shards_max: u64,
     ) -> Option<Result<Vec<Tensor>, RunError>> {
         let bytes = input_bytes(inputs);
         let at_least = self.instances.times().at_least(bytes);
@@ -141,50 +143,50 @@ impl ElasticSession<'_> {
         if at_least < LONG_RUN || cores == 1 {
             return None;
         }
-        let rows = even_parts(rows(inputs)?, parts_max.min(PARTS_PER_CORE * cores));
-        match self.run_parts(&split(inputs, &rows).ok()?, wanted) {
+        let rows = even_shards(rows(inputs)?, shards_max.min(SHARDS_PER_CORE * cores));
+        match self.run_shards(&split(inputs, &rows).ok()?, wanted) {
             Ok((outputs, took)) => {
                 self.instances.times().ran(RunTime { input_bytes: bytes, took });
                 let outputs = concatenated(&outputs, &rows);
-                // Only a wrong statement in the settings leads here.
+                // This happens only if the settings wrongly declare the rows independent.
                 if outputs.is_none() {
                     self.instances.splitting.end();
                 }
                 outputs
             }
-            // The run as a whole gives the error with the shapes and indices that the caller sent.
+            // An unsplit run reports the error with the shapes and indices that the caller sent.
             Err(RunError::Failed(_) | RunError::TooLarge { .. }) => None,
             Err(error @ (RunError::Stopped | RunError::Killed(_))) => Some(Err(error)),
         }
     }
 }
 
-/// The first dimension, where all inputs have the same.
+/// Returns the first dimension, if all inputs share it.
 fn rows(inputs: &[Tensor]) -> Option<u64> {
     let rows = inputs.first()?.shape.dims().first()?;
     inputs.iter().all(|input| input.shape.dims().first() == Some(rows)).then_some(*rows)
 }
 
-fn even_parts(rows: u64, parts: u64) -> Vec<u64> {
-    (0..parts).map(|part| rows / parts + u64::from(part < rows % parts)).collect()
+fn even_shards(rows: u64, shards: u64) -> Vec<u64> {
+    (0..shards).map(|shard| rows / shards + u64::from(shard < rows % shards)).collect()
 }
 
-/// The outputs of the whole. `None` where those of the parts do not fit together, as when their width depends on the data.
-fn concatenated(parts: &[Vec<Tensor>], rows: &[u64]) -> Option<Result<Vec<Tensor>, RunError>> {
-    let first = parts.first()?;
+/// Concatenates the shards' outputs. Returns `None` if their shapes differ, as when the width depends on the data.
+fn concatenated(shards: &[Vec<Tensor>], rows: &[u64]) -> Option<Result<Vec<Tensor>, RunError>> {
+    let first = shards.first()?;
     let fits = |(outputs, rows): (&Vec<Tensor>, &u64)| {
         outputs.iter().zip(first).all(|(output, first)| {
             let (dims, first) = (output.shape.dims(), first.shape.dims());
             dims.first() == Some(rows) && dims.get(1..) == first.get(1..)
         })
     };
-    if !parts.iter().zip(rows).all(fits) {
+    if !shards.iter().zip(rows).all(fits) {
         return None;
     }
-    let bytes = parts.iter().map(|outputs| input_bytes(outputs)).sum();
+    let bytes = shards.iter().map(|outputs| input_bytes(outputs)).sum();
     let max = Limits::default().payload_bytes_max;
     if u64::from(max) < bytes {
         return Some(Err(RunError::TooLarge { bytes, max }));
     }
-    Some(join(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()).map_err(RunError::from))
+    Some(join(&shards.iter().map(Vec::as_slice).collect::<Vec<_>>()).map_err(RunError::from))
 }

@@ -23,23 +23,23 @@ use crate::{
     thread_guard::{ThreadGuard, ThreadsEnded},
 };
 
-/// Opens the models that a pipeline asks for, with one worker each.
+/// Opens the models that a pipeline uses, with one worker each.
 pub(super) struct OpenedSteps<'a> {
     scan: &'a Scan,
     opener: &'a ModelOpener,
     models: RefCell<BTreeMap<VersionId, Arc<Model>>>,
     queue: StepQueue,
     alive: ThreadGuard,
-    /// Last, so that it waits for the threads of what was dropped before it.
+    /// Declared last, so that it waits for the threads of the fields dropped before it.
     _threads: NodeThreads,
 }
 
 impl<'a> OpenedSteps<'a> {
     pub(super) fn new(scan: &'a Scan, opener: &'a ModelOpener) -> Result<Self, String> {
         let (alive, ended) = ThreadsEnded::pair();
-        let watch =
+        let canceller =
             Canceller::start(alive.clone()).map_err(|error| format!("cannot start a thread: {error}"))?;
-        let queue = StepQueue { queue: Arc::new(Queue::new(1, 1, false)), watch };
+        let queue = StepQueue { queue: Arc::new(Queue::new(1, 1, false)), canceller };
         Ok(Self { scan, opener, models: RefCell::default(), queue, alive, _threads: NodeThreads(ended) })
     }
 
@@ -50,7 +50,7 @@ impl<'a> OpenedSteps<'a> {
             serial: 0,
             counters: Arc::default(),
             queue_max: 1,
-            watch: Arc::clone(&self.queue.watch),
+            canceller: Arc::clone(&self.queue.canceller),
             cores: Arc::new(Cores::new(NonZeroUsize::MIN, RunningGenerations::default())),
             alive: self.alive.clone(),
             reopen: Arc::new(|| Err(OpenError::Panicked("a check does not open it again".to_owned()))),
@@ -89,12 +89,12 @@ pub(super) fn check(scan: &Scan, source: &Source) -> Result<(), String> {
     })
 }
 
-/// The version that a node would run a step with.
+/// Resolves the version that a node would run a step with.
 fn locate(scan: &Scan, name: &ModelName, pinned: Option<ModelVersion>) -> Result<(VersionId, Files), String> {
-    let there: BTreeSet<_> = scan.of(name).into_keys().collect();
-    let chosen = scan.policy(name).map_or_else(|| there.clone(), |policy| policy::chosen(&there, policy));
+    let present: BTreeSet<_> = scan.of(name).into_keys().collect();
+    let chosen = scan.policy(name).map_or_else(|| present.clone(), |policy| policy::chosen(&present, policy));
     let version = match (pinned, chosen.last()) {
-        (Some(pinned), Some(_)) if !there.contains(&pinned) => Err(format!("it has no version {pinned}")),
+        (Some(pinned), Some(_)) if !present.contains(&pinned) => Err(format!("it has no version {pinned}")),
         // A node also loads an older version that a step pins.
         (Some(pinned), Some(latest)) if *latest < pinned => {
             Err(format!("its version {pinned} is not served: add it to `versions` in that model's settings"))

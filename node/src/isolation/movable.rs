@@ -1,7 +1,7 @@
-//! A session that can be exchanged for another of the same model while it serves.
+//! A session that can be swapped for another of the same model while it serves.
 //!
-//! Its worker keeps it; what runs behind it changes between two runs. So queue, counters, cache and the state of sequences
-//! stay what they are, wherever the model runs.
+//! The worker keeps its handle, and the inner session changes between runs. Queue, counters, cache and sequence state
+//! are thus unaffected by where the model runs.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
@@ -9,13 +9,13 @@ use lineside_node_repository::Signature;
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_wire::Tensor;
 
-/// A session that can change its process between two runs, as the worker has it.
+/// A worker's handle of a session that can move to another process between runs.
 pub(super) struct MovableSession {
     signature: Signature,
     exchange: Arc<Exchange>,
 }
 
-/// The end at which sessions are exchanged.
+/// The shared state through which the inner session is swapped.
 pub(super) struct Exchange {
     /// Locked during a run.
     current: Mutex<Box<dyn Session>>,
@@ -33,13 +33,13 @@ impl MovableSession {
 }
 
 impl Exchange {
-    /// Has the next run made by this session. Waits for no run: one that goes on ends where it began.
+    /// Switches to `session` from the next run on, without blocking. A run in progress finishes on the old session.
     pub(super) fn replace(&self, session: Box<dyn Session>) {
         *lock(&self.next) = Some(session);
         let current = match self.current.try_lock() {
             Ok(current) => current,
             Err(TryLockError::Poisoned(current)) => current.into_inner(),
-            // The end of the run takes it over, or the begin of the next.
+            // The swap happens at the end of this run, or at the start of the next.
             Err(TryLockError::WouldBlock) => return,
         };
         self.take_over(current);
@@ -77,8 +77,8 @@ impl Session for MovableSession {
     }
 }
 
-/// Stops what runs now. The watch stops and resets a session within one run's time, so both meet the same one, or a reset
-/// meets one that needs none.
+/// Aborts the current run. The canceller stops and resets a session within one run, so either both reach the same
+/// session, or the reset reaches one that needs none.
 impl Stopper for Exchange {
     fn stop(&self) {
         let stopper = Arc::clone(&lock(&self.stopper));

@@ -1,7 +1,7 @@
-//! A session in a process of its own, as its worker in the node has it.
+//! The node's side of a session in an isolated process.
 //!
-//! An input that ends the process ends that run alone: its caller is told what happened, and another process begins to load the
-//! model at once.
+//! An input that crashes the process fails only that run. Its caller gets the cause, and a new process starts loading
+//! the model at once.
 
 use std::{
     ffi::OsString,
@@ -21,98 +21,100 @@ use lineside_node_runtime::{
 use lineside_wire::{Empty, PayloadBuilder, Tensor};
 use tracing::warn;
 
-use super::wire::{Incoming, OPEN, OpenedModel, Order, RESET, Received, STOP, ask, ask_to_run, incoming};
+use super::wire::{
+    Incoming, OPEN, OpenRequest, OpenedModel, RESET, Received, STOP, incoming, send_request, send_run_request,
+};
 
 /// How long a process that has closed its socket may take to end.
-const END_WITHIN: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a process may take nothing of what it is sent. Its reader has nothing else to do, so it hangs; whoever wants to stop
-/// its run waits for this.
-const WRITE_WITHIN: Duration = Duration::from_secs(5);
+/// The write timeout. The child's reader thread does nothing else, so a blocked write means that it hangs. Aborting a
+/// run can block for this long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How such processes are started, and what each opens.
+/// How isolated processes are started, and what each opens.
 pub(super) struct Launch {
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
-    pub(super) order: Order,
-    /// Those of the order, which say whether what was loaded may be used.
+    pub(super) request: OpenRequest,
+    /// The options behind `request`, which confirm that the loaded files may be used.
     pub(super) options: Options,
-    /// Told how an input has ended a process.
+    /// Called with the exit reason when an input crashes the process.
     pub(super) killed: Box<dyn Fn(&str) + Send + Sync>,
 }
 
 /// A session of a model in a process of its own.
 pub(super) struct ProcessSession {
     launch: Arc<Launch>,
-    /// `None` where none could be started; the next run tries again.
+    /// `None` if the process could not be started; the next run retries.
     running: Option<ModelProcess>,
-    orders: Arc<Orders>,
+    writer: Arc<RequestWriter>,
     signature: Signature,
 }
 
 /// A process that loads the model, or has loaded it.
 struct ModelProcess {
-    /// Whether it opens what was checked.
+    /// Verifies that the process opens the files that passed the load check.
     begun: Option<OpenAttempt>,
     process: Subprocess,
-    words: ProcessLog,
+    stderr: ProcessLog,
     from: Incoming,
     opened: Option<OpenedModel>,
 }
 
-/// Where the process hears what it is to do; the thread that stops runs speaks there, too.
+/// The write half of the socket to the process, shared with the cancellation thread.
 #[derive(Default)]
-struct Orders(Mutex<Option<UnixStream>>);
+struct RequestWriter(Mutex<Option<UnixStream>>);
 
 /// Why a run has no outcome.
 enum RunFailure {
     /// There was no process with the model, so nothing was run.
-    NotThere(String),
+    NotLoaded(String),
     /// The process ended during the run.
     Ended,
 }
 
 impl ProcessSession {
-    /// Starts a process, which begins to load the model. It is a session once [`Self::opened`] has said so.
+    /// Starts a process, which begins to load the model. The session is usable once [`Self::opened`] has succeeded.
     pub(super) fn start(launch: Arc<Launch>) -> io::Result<Self> {
-        let orders = Arc::<Orders>::default();
-        let running = Some(ModelProcess::start(&launch, &orders)?);
-        Ok(Self { launch, running, orders, signature: Signature::default() })
+        let writer = Arc::<RequestWriter>::default();
+        let running = Some(ModelProcess::start(&launch, &writer)?);
+        Ok(Self { launch, running, writer, signature: Signature::default() })
     }
 
     /// Waits until the model is loaded.
     pub(super) fn opened(&mut self) -> Result<OpenedModel, String> {
-        let Self { launch, running, orders, signature } = self;
-        let opened = ModelProcess::ready(running, launch, orders)?.1.clone();
+        let Self { launch, running, writer, signature } = self;
+        let opened = ModelProcess::ready(running, launch, writer)?.1.clone();
         *signature = Signature { inputs: opened.inputs.clone(), outputs: opened.outputs.clone() };
         Ok(opened)
     }
 
-    fn ask(
+    fn try_run(
         &mut self,
         inputs: &[Tensor],
         wanted: &[usize],
     ) -> Result<Result<Vec<Tensor>, RunError>, RunFailure> {
-        let Self { launch, running, orders, signature } = self;
-        let (from, _) = ModelProcess::ready(running, launch, orders).map_err(RunFailure::NotThere)?;
-        let asked = orders.speak(|to| ask_to_run(to, inputs, wanted));
-        let answer = asked.and_then(|()| Received::read(from));
-        answer.and_then(|answer| answer.ran(signature, wanted)).map_err(|_| RunFailure::Ended)
+        let Self { launch, running, writer, signature } = self;
+        let (from, _) = ModelProcess::ready(running, launch, writer).map_err(RunFailure::NotLoaded)?;
+        let sent = writer.write(|to| send_run_request(to, inputs, wanted));
+        let response = sent.and_then(|()| Received::read(from));
+        response.and_then(|response| response.ran(signature, wanted)).map_err(|_| RunFailure::Ended)
     }
 
-    /// Says what ended the process, for the caller whose input it was. The next one starts at once.
+    /// Restarts the crashed process, and returns the error for the caller whose input crashed it.
     fn killed(&mut self) -> RunError {
-        let Some(ModelProcess { mut process, words, .. }) = self.running.take() else {
+        let Some(ModelProcess { mut process, stderr, .. }) = self.running.take() else {
             return RunError::Killed("its process has exited".to_owned());
         };
-        let status = process.end_within(END_WITHIN).ok().flatten();
-        match ModelProcess::start(&self.launch, &self.orders) {
+        let status = process.end_within(EXIT_TIMEOUT).ok().flatten();
+        match ModelProcess::start(&self.launch, &self.writer) {
             Ok(running) => self.running = Some(running),
             Err(error) => warn!(%error, "an isolated model's process is down until its next request"),
         }
         let end = status.map_or_else(|| "it hung".to_owned(), end_of);
         (self.launch.killed)(&end);
-        let last = last_words(&words.hear());
+        let last = last_words(&stderr.hear());
         let last = if last.is_empty() { last } else { format!(": {last}") };
         RunError::Killed(format!("{end}{last}"))
     }
@@ -124,50 +126,50 @@ impl Session for ProcessSession {
     }
 
     fn stopper(&self) -> Arc<dyn Stopper> {
-        Arc::clone(&self.orders) as _
+        Arc::clone(&self.writer) as _
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
-        match self.ask(inputs, wanted) {
+        match self.try_run(inputs, wanted) {
             Ok(ran) => ran,
-            Err(RunFailure::NotThere(reason)) => Err(RunError::Failed(reason)),
+            Err(RunFailure::NotLoaded(reason)) => Err(RunError::Failed(reason)),
             Err(RunFailure::Ended) => Err(self.killed()),
         }
     }
 }
 
 impl ModelProcess {
-    fn start(launch: &Launch, orders: &Orders) -> io::Result<Self> {
+    fn start(launch: &Launch, writer: &RequestWriter) -> io::Result<Self> {
         let begun = launch.options.begin();
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_write_timeout(Some(WRITE_WITHIN))?;
+        ours.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let input = Stdio::from(OwnedFd::from(theirs));
         let mut process = Subprocess::start(&launch.program, &launch.arguments, input, Stdio::null())?;
-        let words = process.words()?;
-        ask(&ours, OPEN, &launch.order, PayloadBuilder::new())?;
-        *orders.lock() = Some(ours.try_clone()?);
-        Ok(Self { begun, process, words, from: incoming(ours), opened: None })
+        let stderr = process.words()?;
+        send_request(&ours, OPEN, &launch.request, PayloadBuilder::new())?;
+        *writer.lock() = Some(ours.try_clone()?);
+        Ok(Self { begun, process, stderr, from: incoming(ours), opened: None })
     }
 
-    /// Waits until the process there has loaded the model, or another one that is started in its place.
+    /// Waits until the process has loaded the model, after restarting it if necessary.
     fn ready<'a>(
         place: &'a mut Option<Self>,
         launch: &Launch,
-        orders: &Orders,
+        writer: &RequestWriter,
     ) -> Result<(&'a mut Incoming, &'a OpenedModel), String> {
-        // One that has ended between two runs was ended by no input.
-        let lives = |running: &mut Self| matches!(running.process.0.try_wait(), Ok(None));
-        let there = place.take().and_then(|mut running| lives(&mut running).then_some(running));
-        let mut running = match there {
+        // An exit between two runs was not caused by an input.
+        let is_alive = |running: &mut Self| matches!(running.process.0.try_wait(), Ok(None));
+        let alive = place.take().and_then(|mut running| is_alive(&mut running).then_some(running));
+        let mut running = match alive {
             Some(running) => running,
-            None => Self::start(launch, orders)
+            None => Self::start(launch, writer)
                 .map_err(|error| format!("cannot start an isolated process: {error}"))?,
         };
         let known = match running.opened.take() {
             Some(known) => known,
             None => {
                 let known = Received::read(&mut running.from)
-                    .and_then(|answer| answer.result::<Result<OpenedModel, String>>())
+                    .and_then(|response| response.result::<Result<OpenedModel, String>>())
                     .map_err(|_| "its process ended while it loaded the model".to_owned())??;
                 launch.options.confirm(running.begun.as_ref()).map_err(|error| error.to_string())?;
                 known
@@ -178,23 +180,23 @@ impl ModelProcess {
     }
 }
 
-impl Orders {
+impl RequestWriter {
     fn lock(&self) -> MutexGuard<'_, Option<UnixStream>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn speak(&self, what: impl FnOnce(&UnixStream) -> io::Result<()>) -> io::Result<()> {
+    fn write(&self, what: impl FnOnce(&UnixStream) -> io::Result<()>) -> io::Result<()> {
         self.lock().as_ref().map_or_else(|| Err(io::ErrorKind::NotConnected.into()), what)
     }
 }
 
-/// A process that is gone has no run to be stopped.
-impl Stopper for Orders {
+/// Write errors are ignored: a dead process has no run to stop.
+impl Stopper for RequestWriter {
     fn stop(&self) {
-        let _ = self.speak(|to| ask(to, STOP, &Empty {}, PayloadBuilder::new()));
+        let _ = self.write(|to| send_request(to, STOP, &Empty {}, PayloadBuilder::new()));
     }
 
     fn reset(&self) {
-        let _ = self.speak(|to| ask(to, RESET, &Empty {}, PayloadBuilder::new()));
+        let _ = self.write(|to| send_request(to, RESET, &Empty {}, PayloadBuilder::new()));
     }
 }

@@ -1,10 +1,10 @@
-//! What runs in this process now, where the next one finds it.
+//! Records the runs in progress, so that the next process can attribute a crash.
 //!
-//! One file of slots of equal length, one for each session of the node's process. A slot names its session's model; a run
-//! sets one byte of it, and its end sets it back. The system keeps what was written when a process dies, so nothing waits for
-//! the disk, and a run costs about a microsecond more. What was found out about a model stays in a slot, too.
+//! The file has one fixed-size slot per session in the node's process. A slot names the session's model; a run sets one
+//! byte of it, and resets that at the end. The page cache survives a process crash, so nothing waits for the disk, and
+//! the overhead is about a microsecond per run. Findings about models are stored in slots too.
 //!
-//! After a power cut nothing is suspected: models do not cause those, and what the disk has of the file may be old.
+//! After a power cut no model is suspected: models do not cause those, and the file on disk may be stale.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +22,7 @@ use super::verdicts::SUSPECT_FOR;
 /// Bytes of a slot: state, time, boot, hash, cause, file.
 const SLOT_BYTES: usize = 512;
 
-/// Most slots that are read: a thousand versions with sixty sessions each. More is no file of ours.
+/// Maximum number of slots that are read: a thousand versions with sixty sessions each. No valid file has more.
 const SLOTS_MAX: usize = 1 << 16;
 
 /// The states of a slot, its first byte. Any other is free.
@@ -32,24 +32,24 @@ const RUNNING: u8 = 2;
 const SUSPECT: u8 = 3;
 const KILLER: u8 = 4;
 
-/// What a start finds out about a model, or knows from before.
+/// Evidence against a model, found at this start or an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Finding {
     pub(super) sha256: String,
-    /// Its file, for people.
+    /// The model's path, for logs.
     pub(super) file: String,
-    pub(super) what: FindingKind,
+    pub(super) kind: FindingKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FindingKind {
-    /// It ran when a process died, which was found at this time, in milliseconds since 1970.
+    /// The model was running during a crash, which was detected at `since_ms`, in milliseconds since 1970.
     Suspect { since_ms: u64, is_new: bool },
-    /// An input of it has killed a process that ran nothing else: the end of that.
+    /// An input crashed the model's isolated process, with the exit reason `end`.
     Killer { end: String },
 }
 
-/// The file in which runs are noted, one slot for each session.
+/// The file in which runs are recorded, one slot for each session.
 #[derive(Debug)]
 pub(super) struct Record {
     file: File,
@@ -60,7 +60,7 @@ pub(super) struct Record {
 #[derive(Debug, Default)]
 struct Slots {
     free: Vec<u64>,
-    /// Those that the file has.
+    /// The number of slots in the file.
     count: u64,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Slot {
 }
 
 impl Record {
-    /// Opens the file, and reads what the process before has left in it.
+    /// Opens the file, and reads the findings that the previous process left in it.
     pub(super) fn open(path: &Path, now_ms: u64) -> io::Result<(Arc<Self>, BTreeSet<Finding>)> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
@@ -96,7 +96,7 @@ impl Record {
         Ok((Arc::new(Self { file, boot, slots: Mutex::new(slots) }), findings))
     }
 
-    /// A slot for a session of this model.
+    /// Allocates a slot for a session of a model.
     pub(super) fn session(self: &Arc<Self>, sha256: &str, file: &Path) -> io::Result<Slot> {
         let slot = Slot { record: Arc::clone(self), number: self.take() };
         let bytes = fill(IDLE, 0, self.boot, sha256, "", &file.display().to_string());
@@ -104,8 +104,8 @@ impl Record {
         Ok(slot)
     }
 
-    /// Keeps a finding for the next start.
-    pub(super) fn keep(&self, finding: &Finding) -> io::Result<()> {
+    /// Persists a finding for the next start.
+    pub(super) fn persist(&self, finding: &Finding) -> io::Result<()> {
         self.file.write_all_at(&write(finding, self.boot), at(self.take()))
     }
 
@@ -119,7 +119,7 @@ impl Record {
 }
 
 impl Slot {
-    /// A run begins or ends. A disk that does not take the byte costs the next start its knowledge, and no run.
+    /// Marks the start or end of a run. A write error loses the evidence for the next start, but does not fail the run.
     pub(super) fn set_running(&self, runs: bool) {
         let state = if runs { RUNNING } else { IDLE };
         let _ = self.record.file.write_at(&[state], at(self.number));
@@ -138,8 +138,8 @@ const fn at(slot: u64) -> u64 {
 }
 
 fn write(finding: &Finding, boot: [u8; 16]) -> [u8; SLOT_BYTES] {
-    let Finding { sha256, file, what } = finding;
-    match what {
+    let Finding { sha256, file, kind } = finding;
+    match kind {
         FindingKind::Suspect { since_ms, .. } => fill(SUSPECT, *since_ms, boot, sha256, "", file),
         FindingKind::Killer { end } => fill(KILLER, 0, boot, sha256, end, file),
     }
@@ -150,7 +150,7 @@ fn fill(state: u8, since_ms: u64, boot: [u8; 16], sha256: &str, end: &str, file:
     bytes[0] = state;
     bytes[8..16].copy_from_slice(&since_ms.to_le_bytes());
     bytes[16..32].copy_from_slice(&boot);
-    // The end of a path is its name.
+    // Keep the tail of a long path, which has the model's name.
     let tail = file.len().saturating_sub(SLOT_BYTES - 144);
     for (place, text) in
         [(32..96, sha256), (96..144, end), (144..SLOT_BYTES, &file[file.ceil_char_boundary(tail)..])]
@@ -161,7 +161,7 @@ fn fill(state: u8, since_ms: u64, boot: [u8; 16], sha256: &str, end: &str, file:
     bytes
 }
 
-/// What a slot tells the process after its own. Whatever is no slot of ours tells nothing.
+/// Decodes the finding in a previous process's slot. A malformed slot has none.
 fn read(bytes: &[u8; SLOT_BYTES], boot: [u8; 16], now_ms: u64) -> Option<Finding> {
     let text = |place: &[u8]| {
         let end = place.iter().position(|byte| *byte == 0).unwrap_or(place.len());
@@ -171,22 +171,22 @@ fn read(bytes: &[u8; SLOT_BYTES], boot: [u8; 16], now_ms: u64) -> Option<Finding
     let end = text(&bytes[96..144])?;
     let file = text(&bytes[144..])?;
     let since_ms = bytes[8..16].try_into().map(u64::from_le_bytes).ok()?;
-    let what = match bytes[0] {
+    let kind = match bytes[0] {
         RUNNING if bytes[16..32] == boot => FindingKind::Suspect { since_ms: now_ms, is_new: true },
-        // Also where the clock was set meanwhile, by however much.
+        // `abs_diff` makes the suspicion expire even if the clock has jumped, in either direction.
         SUSPECT if u128::from(now_ms.abs_diff(since_ms)) < SUSPECT_FOR.as_millis() => {
             FindingKind::Suspect { since_ms, is_new: false }
         }
         KILLER => FindingKind::Killer { end },
         _ => return None,
     };
-    is_hash(&sha256).then_some(Finding { sha256, file, what })
+    is_hash(&sha256).then_some(Finding { sha256, file, kind })
 }
 
-/// Tells two starts of the machine apart.
+/// Returns the kernel's boot id, which distinguishes a reboot from a process crash.
 fn boot() -> [u8; 16] {
-    let told = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let digits: String = told.chars().filter(char::is_ascii_hexdigit).collect();
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let digits: String = boot_id.chars().filter(char::is_ascii_hexdigit).collect();
     u128::from_str_radix(&digits, 16).unwrap_or_default().to_le_bytes()
 }
 
@@ -198,8 +198,8 @@ mod tests {
         digit.repeat(64)
     }
 
-    fn finding(digit: &str, what: FindingKind) -> Finding {
-        Finding { sha256: hash(digit), file: format!("models/{digit}.onnx"), what }
+    fn finding(digit: &str, kind: FindingKind) -> Finding {
+        Finding { sha256: hash(digit), file: format!("models/{digit}.onnx"), kind }
     }
 
     #[test]
@@ -216,9 +216,9 @@ mod tests {
         [&runs, &has_run, &gone].into_iter().for_each(|slot| slot.set_running(true));
         has_run.set_running(false);
         drop(gone);
-        record.keep(&finding("e", FindingKind::Killer { end: "signal 8, SIGFPE".to_owned() })).unwrap();
+        record.persist(&finding("e", FindingKind::Killer { end: "signal 8, SIGFPE".to_owned() })).unwrap();
 
-        // As the system keeps it of a process that dies here.
+        // The file as a crash at this point would leave it.
         let left = fs::read(&path).unwrap();
         drop((idle, runs, has_run));
         fs::write(&path, &left).unwrap();

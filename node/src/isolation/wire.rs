@@ -1,9 +1,9 @@
-//! What a node and the process of one session say to each other: the frames that members use, over a socket of the machine.
+//! The protocol between a node and an isolated process: the frames that members use, over a Unix socket.
 //!
 //! ```text
-//!   node ── open(Order) ──────────────> loads the model ──> Opened, or why not
+//!   node ── open(OpenRequest) ────────> loads the model ──> OpenedModel, or an error
 //!        ── run(Inputs) ── tensors ───> runs it ──────────> Outcome ── tensors
-//!        ── stop, reset ──────────────> at any time; nothing comes back
+//!        ── stop, reset ──────────────> at any time; no response
 //! ```
 
 use std::{
@@ -30,33 +30,35 @@ pub(super) const RUN: &str = "run";
 pub(super) const STOP: &str = "stop";
 pub(super) const RESET: &str = "reset";
 
-/// Bytes that are read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
 
-/// A frame up to this length is copied into one piece: that costs less than a system call for each tensor.
+/// A frame up to this length is copied into one buffer: that costs less than a system call for each tensor.
 const GATHER_BYTES_MAX: usize = 64 << 10;
 
-/// Both ends are ours, and both hold what they send: only the form has a limit.
+/// Both ends are trusted and already hold what they send in memory, so only the frame format limits the payload.
 const LIMITS: Limits =
     Limits { document_bytes_max: 4 << 20, answer_bytes_max: 4 << 20, payload_bytes_max: u32::MAX };
 
-/// What is to be opened.
+/// The parameters of `open`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Order {
+pub(super) struct OpenRequest {
     pub(super) library: PathBuf,
     pub(super) model: PathBuf,
     pub(super) threads: u32,
     pub(super) spinning: bool,
     pub(super) execution: Execution,
-    /// The part of `execution` that no file has.
+    /// The field of `execution` that is not serialised with it.
     pub(super) automatic: bool,
     pub(super) cache: Option<PathBuf>,
     pub(super) sha256: String,
 }
 
-impl Order {
-    /// For one of the sessions that these options would open in one process. Several of them share an optimised model there,
-    /// and so they do here: one that is optimised in another way may compute other bits.
+impl OpenRequest {
+    /// Creates the request for one of the sessions that `options` would open in a single process.
+    ///
+    /// Several sessions share an optimised model there, so they must here too: a differently optimised model may not
+    /// give bit-identical outputs.
     pub(super) fn new(library: &Path, model: &Path, options: &Options, home: Option<&Path>) -> Self {
         let Options {
             sessions,
@@ -84,7 +86,7 @@ impl Order {
     }
 }
 
-/// A model that is open.
+/// The result of `open`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OpenedModel {
     pub(super) inputs: Vec<TensorSpec>,
@@ -94,17 +96,17 @@ pub(super) struct OpenedModel {
     pub(super) warnings: Vec<String>,
 }
 
-/// What is to be run.
+/// The parameters of `run`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Inputs {
     inputs: Vec<TensorHeader>,
     pub(super) wanted: Vec<usize>,
 }
 
-/// What became of a run.
+/// The result of `run`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Outcome {
-    /// The outputs, in the order in which they are wanted.
+    /// The outputs, in the requested order.
     Ran(Vec<TensorHeader>),
     Failed(String),
     Stopped,
@@ -120,15 +122,14 @@ pub(super) struct Received {
     payload: Bytes,
 }
 
-/// The end at which frames come in.
+/// The buffered read half of the socket.
 pub(super) type Incoming = BufReader<UnixStream>;
 
 pub(super) fn incoming(stream: UnixStream) -> Incoming {
     BufReader::with_capacity(READ_BYTES, stream)
 }
 
-/// Writes a request. One for a run brings tensors.
-pub(super) fn ask<P: Serialize>(
+pub(super) fn send_request<P: Serialize>(
     mut to: impl Write,
     method: &str,
     params: &P,
@@ -137,13 +138,12 @@ pub(super) fn ask<P: Serialize>(
     send(&mut to, EncodedFrame::request(RequestId(0), method, &CallContext::default(), params, payload))
 }
 
-/// Writes what a run is to be given.
-pub(super) fn ask_to_run(to: impl Write, inputs: &[Tensor], wanted: &[usize]) -> io::Result<()> {
+pub(super) fn send_run_request(to: impl Write, inputs: &[Tensor], wanted: &[usize]) -> io::Result<()> {
     let (headers, payload) = join_tensors(inputs);
-    ask(to, RUN, &Inputs { inputs: headers, wanted: wanted.to_vec() }, payload)
+    send_request(to, RUN, &Inputs { inputs: headers, wanted: wanted.to_vec() }, payload)
 }
 
-pub(super) fn answer<R: Serialize>(
+pub(super) fn send_response<R: Serialize>(
     mut to: impl Write,
     result: &R,
     payload: PayloadBuilder,
@@ -151,21 +151,20 @@ pub(super) fn answer<R: Serialize>(
     send(&mut to, EncodedFrame::response(RequestId(0), result, None, payload))
 }
 
-/// Writes what a run gave.
-pub(super) fn answer_run(to: impl Write, ran: Result<Vec<Tensor>, RunError>) -> io::Result<()> {
+pub(super) fn send_run_response(to: impl Write, ran: Result<Vec<Tensor>, RunError>) -> io::Result<()> {
     let outcome = match ran {
         Ok(outputs) => {
-            // Numbers are their names on the way: one output may be wanted twice.
+            // Outputs are named by position on the wire, because one may be requested twice.
             let numbered = |(at, output): (usize, Tensor)| Tensor { name: at.to_string(), ..output };
             let outputs: Vec<_> = outputs.into_iter().enumerate().map(numbered).collect();
             let (headers, payload) = join_tensors(&outputs);
-            return answer(to, &Outcome::Ran(headers), payload);
+            return send_response(to, &Outcome::Ran(headers), payload);
         }
         Err(RunError::Stopped) => Outcome::Stopped,
         Err(RunError::TooLarge { bytes, max }) => Outcome::TooLarge { bytes, max },
         Err(RunError::Failed(reason) | RunError::Killed(reason)) => Outcome::Failed(reason),
     };
-    answer(to, &outcome, PayloadBuilder::new())
+    send_response(to, &outcome, PayloadBuilder::new())
 }
 
 fn send(to: &mut impl Write, frame: EncodedFrame) -> io::Result<()> {
@@ -195,7 +194,7 @@ impl Received {
         Ok(Self { kind, document: document.into(), payload: payload.freeze() })
     }
 
-    /// A request: its method and params.
+    /// Decodes the frame as a request, and returns its method and parameters.
     pub(super) fn request(&self) -> io::Result<(&str, &[u8])> {
         match Message::decode(self.kind, &self.document).map_err(broken)? {
             Message::Request { method, params, .. } => Ok((method, params)),
@@ -203,7 +202,7 @@ impl Received {
         }
     }
 
-    /// The frame's document, as an answer.
+    /// Decodes the frame as a response.
     pub(super) fn result<R: DeserializeOwned>(&self) -> io::Result<R> {
         match Message::decode(self.kind, &self.document).map_err(broken)? {
             Message::Response { result, .. } => decode_part(result).map_err(broken),
@@ -211,13 +210,13 @@ impl Received {
         }
     }
 
-    /// What is to be run, and with what.
+    /// Decodes the inputs and the requested outputs of a `run` request.
     pub(super) fn inputs(&self, params: &[u8]) -> io::Result<(Vec<Tensor>, Vec<usize>)> {
         let Inputs { inputs, wanted } = decode_part(params).map_err(broken)?;
         Ok((split_tensors(inputs, &self.payload).map_err(broken)?, wanted))
     }
 
-    /// What a run gave that wanted these outputs.
+    /// Decodes the response to a `run` request for the outputs `wanted`.
     pub(super) fn ran(
         &self,
         signature: &Signature,

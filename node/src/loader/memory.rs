@@ -1,4 +1,4 @@
-//! Makes room for models that are loaded on demand: those that nobody asked for the longest go.
+//! Frees memory for on-demand loads by evicting the least recently used versions.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,59 +15,59 @@ use crate::{
 /// How long an eviction waits for the calls that came in at the last moment.
 const EVICT_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Memory of a model that was not measured, in bytes of its files: they are read, and ONNX Runtime lays most weights out
-/// anew.
+/// Estimated memory of an unmeasured model, as a multiple of its file size: the files are read, and ONNX Runtime
+/// repacks most weights.
 const MEMORY_PER_FILE: u64 = 2;
 
 impl Loader {
-    /// Makes room for a version.
+    /// Evicts versions until `id` fits the memory limit.
     ///
     /// # Errors
-    /// There is none to be made.
+    /// The versions in use leave too little memory.
     pub(super) fn make_room(&mut self, id: &VersionId, file_bytes: u64) -> Result<(), String> {
         let known =
-            self.parts.loaded_models.get(&id.name, Some(id.version)).ok().and_then(|info| info.engine);
+            self.context.loaded_models.get(&id.name, Some(id.version)).ok().and_then(|info| info.engine);
         let measured = known.map(|engine| engine.memory_bytes).filter(|bytes| *bytes > 0);
         let need = measured.unwrap_or_else(|| file_bytes.saturating_mul(MEMORY_PER_FILE));
-        self.fit(id, need).map_err(|(stays, max)| {
+        self.fit(id, need).map_err(|(busy_bytes, max)| {
             format!(
                 "it takes about {} of memory, and of the {} that node.memory_max allows, models in use take \
                  {}: try again later, or raise the limit",
                 mebibytes(need),
                 mebibytes(max),
-                mebibytes(stays)
+                mebibytes(busy_bytes)
             )
         })
     }
 
-    /// Looks again when it is known what the version takes.
-    pub(super) fn keep_within(&mut self, id: &VersionId) {
-        if let Err((stays, max)) = self.fit(id, 0) {
-            let stays = mebibytes(stays);
+    /// Enforces the memory limit again, once the version's actual usage is known.
+    pub(super) fn enforce_memory_limit(&mut self, id: &VersionId) {
+        if let Err((busy_bytes, max)) = self.fit(id, 0) {
+            let busy_bytes = mebibytes(busy_bytes);
             let max = mebibytes(max);
             let reason =
-                format!("together with the models in use it needs {stays}; node.memory_max is {max}");
+                format!("together with the models in use it needs {busy_bytes}; node.memory_max is {max}");
             warn!(model = %id.name, version = %id.version, reason, "memory use exceeds node.memory_max");
         }
     }
 
-    /// Lets go of what stands in the way of so many bytes.
+    /// Evicts versions until `need` more bytes fit.
     ///
     /// # Errors
-    /// What cannot go takes too much: its bytes, and those that are allowed.
+    /// Returns the bytes in use and the limit if too little can be evicted.
     fn fit(&mut self, id: &VersionId, need: u64) -> Result<(), (u64, u64)> {
-        let Some(max) = self.parts.memory_max.filter(|_| self.parts.pending_loads.is_some()) else {
+        let Some(max) = self.context.memory_max.filter(|_| self.context.pending_loads.is_some()) else {
             return Ok(());
         };
-        let gone = to_evict(&self.residents(id), need, max).map_err(|stays| (stays, max))?;
-        gone.iter().for_each(|id| self.evict(id));
+        let victims = to_evict(&self.residents(id), need, max).map_err(|busy_bytes| (busy_bytes, max))?;
+        victims.iter().for_each(|id| self.evict(id));
         Ok(())
     }
 
-    /// What is loaded. The version that room is made for stays, if an older load of it serves.
-    fn residents(&self, stays: &VersionId) -> Vec<ResidentVersion> {
-        let models = self.parts.loaded_models.serving();
-        let steps = self.steps_in_use(&models, stays);
+    /// Lists the loaded versions. `target`, for which memory is being freed, is exempt from eviction if it is serving.
+    fn residents(&self, target: &VersionId) -> Vec<ResidentVersion> {
+        let models = self.context.loaded_models.serving();
+        let steps = self.steps_in_use(&models, target);
         let resident = |model: &Arc<Model>| {
             let last_ms = model.counters.read(&model.id).last_inference_ms;
             let loaded_ms = self.loaded_ms.get(&model.id).copied().unwrap_or_default();
@@ -81,18 +81,18 @@ impl Loader {
                 }
                 .saturating_add(model.counters.grown_bytes()),
                 used_ms: last_ms.max(loaded_ms),
-                busy: model.id == *stays
+                busy: model.id == *target
                     || !model.queue.is_idle()
                     || steps.contains(&model.id)
                     || keeps_state()
-                    || self.parts.rollouts.compares(&model.id),
+                    || self.context.rollouts.compares(&model.id),
             }
         };
         models.iter().map(resident).collect()
     }
 
     fn evict(&mut self, id: &VersionId) {
-        let Some(model) = self.unload_until_asked(id) else { return };
+        let Some(model) = self.return_to_on_demand(id) else { return };
         let ended = model.ended();
         drop(model);
         self.rebind_pipelines();

@@ -1,4 +1,4 @@
-//! Opens a version for its workers, and tries those again that may be loaded now.
+//! Opens a version and starts its workers, and retries the versions that the load check rejected.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,7 @@ use std::{
 use lineside_node_repository::{Files, VersionId};
 use lineside_node_runtime::backend::{OpenError, Options};
 
-use super::{Loader, Parts};
+use super::{Loader, LoaderContext};
 use crate::{
     model::{Model, ReadyVersion, WorkerContext},
     reload::ModelControl,
@@ -18,13 +18,13 @@ use crate::{
 impl Loader {
     /// Opens a version and starts its workers.
     pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
-        self.start(id, files, self.parts.opener.open(id.name.as_str(), files, self)?)
+        self.start(id, files, self.context.opener.open(id.name.as_str(), files, self)?)
     }
 
     /// Starts the workers of a version that was opened.
     pub(super) fn start(&self, id: &VersionId, files: &Files, ready: ReadyVersion) -> Result<Model, String> {
-        let Parts { node, opener, watch, queue_max, cores, alive, .. } = &self.parts;
-        let served = self.parts.loaded_models.find(&id.name, Some(id.version));
+        let LoaderContext { node, opener, canceller, queue_max, cores, alive, .. } = &self.context;
+        let served = self.context.loaded_models.find(&id.name, Some(id.version));
         // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
         let is_task_rejected = ready.info.warnings.contains(&ready.info.task_rejection);
         if is_task_rejected && served.as_ref().is_ok_and(|model| !model.tasks.list().is_empty()) {
@@ -41,7 +41,7 @@ impl Loader {
                     options.confirm(begun.as_ref())?;
                     Ok(opened)
                 };
-                // If only their owner has changed since they were loaded, they were just checked again.
+                // If only the files' owner has changed since the load, the failed attempt has just rechecked them.
                 let opened = match open() {
                     Err(OpenError::Unchecked(_)) => open()?,
                     opened => opened?,
@@ -53,7 +53,7 @@ impl Loader {
                     .ok_or_else(|| OpenError::Refused("the backend returned no session".to_owned()))
             }
         };
-        // One that takes a serving version's place goes on counting.
+        // A reload keeps the serving version's counters.
         let counters = served.map(|model| Arc::clone(&model.counters)).unwrap_or_default();
         let serial = self.loads.fetch_add(1, Ordering::Relaxed);
         let context = WorkerContext {
@@ -61,7 +61,7 @@ impl Loader {
             serial,
             counters,
             queue_max: queue_max.get(),
-            watch: Arc::clone(watch),
+            canceller: Arc::clone(canceller),
             cores: Arc::clone(cores),
             alive: alive.clone(),
             reopen: ready.reopen.clone().unwrap_or_else(|| Arc::new(open)),
@@ -72,40 +72,40 @@ impl Loader {
 
     fn when_lost(&self, id: &VersionId, serial: u64) -> Arc<OnSessionLost> {
         // Weak: a worker must not keep its own version alive.
-        let loaded_models = Arc::downgrade(&self.parts.loaded_models);
+        let loaded_models = Arc::downgrade(&self.context.loaded_models);
         let (id, lost) = (id.clone(), self.lost.0.clone());
         Arc::new(move |reason| {
             if let Some(loaded_models) = loaded_models.upgrade() {
                 loaded_models.lose(&id, serial, reason);
-                let _already_told = lost.try_send(());
+                let _already_notified = lost.try_send(());
             }
         })
     }
 
-    /// Tries the versions again that the load check has refused: it may say something else now.
+    /// Retries the versions that the load check rejected, since its result may have changed.
     pub(super) fn check_again(&mut self) {
         let refused = std::mem::take(&mut self.refused);
         if refused.is_empty() {
             return;
         }
-        let is_explicit = matches!(self.parts.control, ModelControl::Explicit { .. });
+        let is_explicit = matches!(self.context.control, ModelControl::Explicit { .. });
         for VersionId { name, version } in &refused {
             let known = self.known_of(name, *version);
             if known.failed.take().is_some() {
-                // Somebody asked for it when it was refused.
-                known.asked = is_explicit;
+                // Under explicit control, the rejected load had been requested.
+                known.requested = is_explicit;
             }
         }
         let mut scan = match self.scan() {
-            Ok(scan) if scan.place == self.seen.place => scan,
-            // The next look tells what is wrong with the repository, and the one that finds it again loads them.
+            Ok(scan) if scan.place == self.last_scan.place => scan,
+            // The next rescan reports the error, and the versions load once the repository is back.
             Ok(_) | Err(_) => return,
         };
         let names: BTreeSet<_> = refused.into_iter().map(|id| id.name).collect();
         for name in &names {
-            self.settle(&mut scan, name);
+            self.reconcile(&mut scan, name);
         }
         self.list_idle_versions(&scan);
-        self.seen = scan;
+        self.last_scan = scan;
     }
 }

@@ -1,4 +1,4 @@
-//! What people and calls order: load, unload, load for a call.
+//! The loader's commands: load, unload, and load on demand.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,31 +10,31 @@ use lineside_wire::{
 };
 use tracing::{debug, info, warn};
 
-use super::{Loader, Order, listing::NOT_ASKED};
+use super::{Command, Loader, listing::NOT_REQUESTED};
 use crate::{reload::KnownVersion, rollout::ABORTED};
 
-/// How long an unload waits for the calls that the version still has. Past it the memory is freed later.
+/// How long an unload waits for the version's calls to drain. After this timeout, the memory is freed later.
 const UNLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 
 const UNLOADED: &str = "unloaded on request; load it again to serve it";
 
-/// Whether a model does not serve because somebody, or the node's settings, said so, by the reason that is told of it.
+/// Returns whether `reason` means that a model is out of service intentionally, by an operator or the node's settings.
 ///
-/// What another release tells in other words counts as a failure.
+/// A reason that another release words differently counts as a failure.
 #[must_use]
 pub fn is_by_order(reason: &str) -> bool {
     // Several reasons are joined by semicolons, and another one may be a failure.
     let is_removed = reason.contains(lineside_node_repository::REMOVED) && !reason.contains("; ");
-    is_removed || [NOT_ASKED, UNLOADED, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
+    is_removed || [NOT_REQUESTED, UNLOADED, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
 }
 
 impl Loader {
-    pub(super) fn carry_out(&mut self, order: Order) {
-        let (reply, outcome) = match order {
-            Order::Load(params, reply) => (reply, self.load_again(&params)),
-            Order::Unload(params, reply) => (reply, self.unload(&params)),
-            Order::Demand(id) => return self.load_for_calls(&id),
-            Order::Validate { repository, id, is_rollback, reply } => {
+    pub(super) fn execute(&mut self, command: Command) {
+        let (reply, outcome) = match command {
+            Command::Load(params, reply) => (reply, self.load_again(&params)),
+            Command::Unload(params, reply) => (reply, self.unload(&params)),
+            Command::Demand(id) => return self.load_for_calls(&id),
+            Command::Validate { repository, id, is_rollback, reply } => {
                 return drop(reply.send(self.validate(&repository, &id, is_rollback)));
             }
         };
@@ -53,27 +53,28 @@ impl Loader {
         let unreadable = |reason| Fault::new(FaultCode::ModelUnavailable, reason);
         let mut scan = self.scan().map_err(unreadable)?;
         let name = &params.model;
-        let there = scan.of(name);
-        let asked: Vec<_> = there.keys().copied().filter(|version| is_of(params, name, *version)).collect();
-        if asked.is_empty() {
+        let present = scan.of(name);
+        let requested: Vec<_> =
+            present.keys().copied().filter(|version| is_of(params, name, *version)).collect();
+        if requested.is_empty() {
             return Err(self.not_in_repository(params));
         }
-        for version in &asked {
+        for version in &requested {
             let known = self.known_of(name, *version);
             (known.failed, known.unloaded, known.pinned) = (None, None, false);
         }
         let mut chosen = self.chosen(&scan, name);
         if let Some(version) = params.version.filter(|version| !chosen.contains(version)) {
-            // Asked for by its number: that counts more than what the settings say.
+            // An explicitly requested version overrides the version policy.
             self.known_of(name, version).pinned = true;
             chosen.insert(version);
         }
-        let tried: BTreeSet<_> = asked.into_iter().filter(|version| chosen.contains(version)).collect();
-        let failures = self.load_asked(&mut scan, name, tried.clone());
+        let tried: BTreeSet<_> = requested.into_iter().filter(|version| chosen.contains(version)).collect();
+        let failures = self.load_requested(&mut scan, name, tried.clone());
         self.list_idle_versions(&scan);
-        self.seen = scan;
+        self.last_scan = scan;
         let failed = |version: &ModelVersion| failures.iter().any(|(failed, _)| failed == version);
-        // Of several versions some may serve now: the list says which.
+        // If only some versions failed, the list shows which serve.
         if !tried.is_empty() && tried.iter().all(failed) {
             Err(self.none_loaded(name, &failures))
         } else {
@@ -83,14 +84,14 @@ impl Loader {
 
     fn none_loaded(&self, name: &ModelName, failures: &[(ModelVersion, String)]) -> Fault {
         let reasons = failures.iter().map(|(version, reason)| {
-            let kept = match self.parts.loaded_models.find(name, Some(*version)) {
+            let kept = match self.context.loaded_models.find(name, Some(*version)) {
                 Ok(_) => "; what was loaded before keeps serving",
                 Err(_) => "",
             };
             format!("{name} version {version}: {reason}{kept}")
         });
         let mut text = reasons.collect::<Vec<_>>().join("; ");
-        let serving = self.parts.loaded_models.find(name, None).ok().map(|model| model.id.version);
+        let serving = self.context.loaded_models.find(name, None).ok().map(|model| model.id.version);
         if let Some(other) = serving.filter(|version| failures.iter().all(|(failed, _)| failed != version)) {
             text += &format!("; version {other} serves");
         }
@@ -104,12 +105,13 @@ impl Loader {
         }
         for info in known {
             let id = VersionId { name: info.name, version: info.version };
-            let seen = self.seen.stamps(&id).cloned();
+            let stamps = self.last_scan.stamps(&id).cloned();
             let known = self.known_of(&id.name, id.version);
-            let unloaded = seen.or_else(|| known.loaded.take());
+            let unloaded = stamps.or_else(|| known.loaded.take());
             *known = KnownVersion { unloaded, ..KnownVersion::default() };
-            let Some(model) = self.parts.loaded_models.set_aside(&id, ModelState::Unloading, None) else {
-                self.parts.loaded_models.set_aside(&id, ModelState::Unavailable, Some(UNLOADED));
+            let Some(model) = self.context.loaded_models.set_inactive(&id, ModelState::Unloading, None)
+            else {
+                self.context.loaded_models.set_inactive(&id, ModelState::Unavailable, Some(UNLOADED));
                 continue;
             };
             let ended = model.ended();
@@ -119,15 +121,15 @@ impl Loader {
                 warn!(model = %id.name, version = %id.version, "calls are still running on an unloaded \
                     model");
             }
-            self.parts.loaded_models.set_aside(&id, ModelState::Unavailable, Some(UNLOADED));
-            self.parts.loaded_models.withdraw_files(&id);
+            self.context.loaded_models.set_inactive(&id, ModelState::Unavailable, Some(UNLOADED));
+            self.context.loaded_models.withdraw_files(&id);
             info!(model = %id.name, version = %id.version, "unloaded");
         }
         Ok(self.listed(params))
     }
 
     fn load_for_calls(&mut self, id: &VersionId) {
-        let pending_loads = self.parts.pending_loads.clone();
+        let pending_loads = self.context.pending_loads.clone();
         if pending_loads.as_ref().is_some_and(|pending_loads| !pending_loads.waits_for(id)) {
             return debug!(model = %id.name, version = %id.version, "not loaded: no request is waiting for it");
         }
@@ -141,15 +143,15 @@ impl Loader {
     }
 
     fn load_one(&mut self, id: &VersionId) -> Result<(), String> {
-        let serves = |loader: &Self| loader.parts.loaded_models.find(&id.name, Some(id.version)).map(drop);
+        let serves = |loader: &Self| loader.context.loaded_models.find(&id.name, Some(id.version)).map(drop);
         if serves(self).is_ok() {
             return Ok(());
         }
         let mut scan = self.scan()?;
-        self.known_of(&id.name, id.version).asked = true;
-        let failures = self.settle(&mut scan, &id.name);
+        self.known_of(&id.name, id.version).requested = true;
+        let failures = self.reconcile(&mut scan, &id.name);
         self.list_idle_versions(&scan);
-        self.seen = scan;
+        self.last_scan = scan;
         match failures.into_iter().find(|(version, _)| *version == id.version) {
             Some((_, reason)) => Err(reason),
             None => serves(self).map_err(|fault| fault.message),
@@ -158,14 +160,14 @@ impl Loader {
 
     fn listed(&self, params: &ModelParams) -> Vec<ModelInfo> {
         let of = |info: &ModelInfo| is_of(params, &info.name, info.version);
-        self.parts.loaded_models.versions().into_iter().filter(of).collect()
+        self.context.loaded_models.versions().into_iter().filter(of).collect()
     }
 
     fn not_in_repository(&self, params: &ModelParams) -> Fault {
         let model = &params.model;
         let version = params.version.map(|version| format!(" version {version}")).unwrap_or_default();
-        let mut text = format!("{} holds no {model}{version}", self.parts.opener.repository.display());
-        let refused = self.parts.loaded_models.refused();
+        let mut text = format!("{} holds no {model}{version}", self.context.opener.repository.display());
+        let refused = self.context.loaded_models.refused();
         if let Some(near) = refused.iter().find(|refused| refused.listed_as().as_ref() == Some(model)) {
             text += &format!(", but {near}");
         }

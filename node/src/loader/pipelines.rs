@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a pipeline is loaded ─────────────► its steps' models are loaded first
-//!   one of these changes or goes ─────► the pipeline is bound again, or stops serving
+//!   a step model changes or unloads ──► the pipeline is bound again, or stops serving
 //!   a pipeline does not serve ────────► it is tried again when one of its steps' models changes
 //! ```
 
@@ -24,10 +24,10 @@ use crate::{
     reload::{KnownVersion, ModelControl},
 };
 
-/// The model of a step, and its version where that is pinned.
+/// The model of a step, and its version if that is pinned.
 pub(super) type StepId = (ModelName, Option<ModelVersion>);
 
-/// What the loader knows of pipelines, besides those that serve.
+/// The loader's pipeline state, apart from the pipelines that serve.
 #[derive(Default)]
 pub(super) struct Pipelines {
     unbound: BTreeMap<VersionId, Unbound>,
@@ -50,31 +50,32 @@ impl Pipelines {
 /// A pipeline that did not load, because of its steps' models.
 struct Unbound {
     steps: Vec<StepId>,
-    /// How their models were then; `None` where it has just stopped serving, and is tried again in any case.
+    /// The state of the step models at the failure. `None` forces a retry, for a pipeline that just stopped serving.
     seen: Option<Vec<Result<StepSerials, String>>>,
 }
 
 impl StepSource for Loader {
     fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String> {
-        let loaded_models = &self.parts.loaded_models;
+        let loaded_models = &self.context.loaded_models;
         let stable = loaded_models.find(name, version).map_err(|fault| {
             // Two pipelines that name each other would otherwise quote each other's reasons.
             let is_pipeline = self.pipelines.unbound.keys().any(|id| id.name == *name);
             if is_pipeline { NESTED.to_owned() } else { fault.message }
         })?;
-        let candidate = self.parts.rollouts.running(name).filter(|_| version.is_none()).and_then(|rollout| {
-            let candidate = loaded_models.find(name, Some(rollout.id.version)).ok()?;
-            (candidate.id != stable.id).then_some((rollout, candidate))
-        });
+        let candidate =
+            self.context.rollouts.running(name).filter(|_| version.is_none()).and_then(|rollout| {
+                let candidate = loaded_models.find(name, Some(rollout.id.version)).ok()?;
+                (candidate.id != stable.id).then_some((rollout, candidate))
+            });
         Ok(StepVersions { stable, candidate })
     }
 
     fn queue(&self) -> StepQueue {
-        StepQueue { queue: Arc::clone(&self.parts.queue), watch: Arc::clone(&self.parts.watch) }
+        StepQueue { queue: Arc::clone(&self.context.queue), canceller: Arc::clone(&self.context.canceller) }
     }
 }
 
-/// The models of a version's steps; none where it is no pipeline, or its load will say what is wrong with it.
+/// Returns a version's step models. Empty if it is not a pipeline, or is invalid, which its load reports.
 pub(super) fn steps_of(scan: &Scan, id: &VersionId) -> Vec<StepId> {
     let files = scan.files(id).ok().filter(|files| files.format() == ModelFormat::Pipeline);
     let read = files.and_then(|files| {
@@ -85,7 +86,8 @@ pub(super) fn steps_of(scan: &Scan, id: &VersionId) -> Vec<StepId> {
 }
 
 impl Loader {
-    /// Notes the pins of stations, and of the pipelines that serve or are to, also of a newest version that failed for lack of them.
+    /// Collects the pins of stations and of the pipelines that serve or should serve, including a newest version that
+    /// failed for lack of them.
     pub(super) fn find_pins(&mut self, scan: &Scan) {
         let mut pins = BTreeMap::<_, Vec<_>>::new();
         for name in scan.models.keys() {
@@ -98,8 +100,8 @@ impl Loader {
                 pins.entry(model).or_default().extend(version);
             }
         }
-        // The file of one that serves may have been broken or changed since.
-        for used in self.parts.loaded_models.pipelines().into_iter().flat_map(|pipeline| pipeline.models) {
+        // The file of a serving pipeline may have been broken or changed since its load.
+        for used in self.context.loaded_models.pipelines().into_iter().flat_map(|pipeline| pipeline.models) {
             pins.entry(used.name).or_default().extend(used.version);
         }
         for id in &self.cluster.station_pins {
@@ -108,27 +110,28 @@ impl Loader {
         self.pipelines.pins = pins;
     }
 
-    /// Keeps the versions of a model that serve only for a pin from the requests and steps that name no version.
+    /// Hides the versions that serve only because of a pin from requests and steps that name no version.
     pub(super) fn mark_pin_only(&self, scan: &Scan, name: &ModelName) {
         let outdated = self.cluster.outdated_pins.iter().filter(|id| id.name == *name);
         let outdated: Vec<_> = outdated.map(|id| id.version).collect();
-        let before = self.parts.loaded_models.pin_only(name);
-        let now = self.situation(&scan.of(name), scan, name).pin_only(&before, &outdated);
+        let before = self.context.loaded_models.pin_only(name);
+        let now = self.planner(&scan.of(name), scan, name).pin_only(&before, &outdated);
         if now != before {
-            self.parts.loaded_models.set_pin_only(name, now);
+            self.context.loaded_models.set_pin_only(name, now);
         }
     }
 
-    /// Loads the models of a pipeline's steps that nobody has asked for yet.
+    /// Loads the step models of a pipeline that have not been requested yet.
     ///
     /// # Errors
-    /// There is no memory for one now. Any other failure is left to the pipeline's own load, which has the line.
+    /// There is not enough memory for a model. Other failures are left to the pipeline's own load, which knows the line
+    /// number.
     pub(super) fn load_steps(&mut self, scan: &mut Scan, steps: &[StepId]) -> Result<(), String> {
         // A pipeline that is loaded as the step of another is rejected, and loads nothing in turn.
         if !self.pipelines.reserved.is_empty() {
             return Ok(());
         }
-        // The last scan did not know the pins of a version that stands in for another.
+        // The last scan did not collect the pins of a fallback version.
         for (name, pinned) in steps {
             self.pipelines.pins.entry(name.clone()).or_default().extend(*pinned);
         }
@@ -151,21 +154,21 @@ impl Loader {
                 && !self.pipelines.unbound.contains_key(&id)
         };
         versions.retain(is_untried);
-        if self.parts.pending_loads.is_some() {
-            // As for a request: only the version that would answer it.
+        if self.context.pending_loads.is_some() {
+            // As for a request, load only the version that would serve it.
             versions = versions.pop_last().into_iter().collect();
         }
-        if versions.is_empty() || self.parts.loaded_models.find(name, *pinned).is_ok() {
+        if versions.is_empty() || self.context.loaded_models.find(name, *pinned).is_ok() {
             return Ok(());
         }
-        let failure = self.load_asked(scan, name, versions).pop();
-        match failure.filter(|_| self.parts.loaded_models.on_demand(name, *pinned).is_some()) {
+        let failure = self.load_requested(scan, name, versions).pop();
+        match failure.filter(|_| self.context.loaded_models.on_demand(name, *pinned).is_some()) {
             Some((_, reason)) => Err(format!("its step model {name} is not loaded: {reason}")),
             None => Ok(()),
         }
     }
 
-    /// Notes that a version has these steps and has not been bound to their models as they are now.
+    /// Records that a version is not bound to the current models of its `steps`. An empty list clears the record.
     pub(super) fn set_unbound(&mut self, id: &VersionId, steps: &[StepId]) {
         if steps.is_empty() {
             self.pipelines.unbound.remove(id);
@@ -187,9 +190,9 @@ impl Loader {
         steps.map(|step| &step.model).chain(reserved).map(|model| model.id.clone()).collect()
     }
 
-    /// Binds the pipelines again whose steps' models have changed, which lets go of the old ones. Loads no file.
+    /// Rebinds the pipelines whose step models have changed, which releases the old models. Loads no file.
     pub(super) fn rebind_pipelines(&mut self) {
-        for model in self.parts.loaded_models.serving() {
+        for model in self.context.loaded_models.serving() {
             let Some(bound) = &model.pipeline else { continue };
             let models = bound.definition.pipeline.models();
             let steps: Vec<_> = models.iter().map(|step| (step.model.clone(), step.version)).collect();
@@ -203,9 +206,9 @@ impl Loader {
     }
 
     fn rebind(&self, id: &VersionId, bound: &BoundPipeline) -> Result<(), String> {
-        let ready = guarded(|| self.parts.opener.open_pipeline(&bound.definition, self))??;
+        let ready = guarded(|| self.context.opener.open_pipeline(&bound.definition, self))??;
         let model = self.start(id, &bound.definition.files, ready)?;
-        let loaded_models = &self.parts.loaded_models;
+        let loaded_models = &self.context.loaded_models;
         let note = loaded_models.get(&id.name, Some(id.version)).ok().and_then(|info| info.reason);
         let slots = u32::try_from(model.sessions).unwrap_or(u32::MAX);
         loaded_models.serve(Arc::new(model), slots, &[]);
@@ -215,20 +218,20 @@ impl Loader {
     }
 
     fn unbind(&mut self, id: &VersionId, steps: Vec<StepId>, reason: &str) {
-        let loaded_models = Arc::clone(&self.parts.loaded_models);
+        let loaded_models = Arc::clone(&self.context.loaded_models);
         if steps.iter().any(|(name, version)| loaded_models.on_demand(name, *version).is_some()) {
             // A step's model was evicted: the next request loads both.
-            return drop(self.unload_until_asked(id));
+            return drop(self.return_to_on_demand(id));
         }
         warn!(model = %id.name, version = %id.version, reason, "a pipeline stops serving");
-        loaded_models.set_aside(id, ModelState::Unavailable, Some(reason));
+        loaded_models.set_inactive(id, ModelState::Unavailable, Some(reason));
         let known = self.known_of(&id.name, id.version);
         known.failed = known.loaded.take();
         self.loaded_ms.remove(id);
         self.pipelines.unbound.insert(id.clone(), Unbound { steps, seen: None });
     }
 
-    /// Does everything for pipelines that follows from what was loaded and unloaded since the last call.
+    /// Rebinds or retries the pipelines whose step models were loaded or unloaded since the last call.
     pub(super) fn follow_steps(&mut self) {
         self.rebind_pipelines();
         let known = &self.known;
@@ -245,15 +248,17 @@ impl Loader {
         if due.is_empty() {
             return;
         }
-        // The next look tells what is wrong with the repository.
-        let Some(mut scan) = self.scan().ok().filter(|scan| scan.place == self.seen.place) else { return };
-        let is_explicit = matches!(self.parts.control, ModelControl::Explicit { .. });
+        // The next rescan reports the error.
+        let Some(mut scan) = self.scan().ok().filter(|scan| scan.place == self.last_scan.place) else {
+            return;
+        };
+        let is_explicit = matches!(self.context.control, ModelControl::Explicit { .. });
         for (id, was_serving) in &due {
             let known = self.known_of(&id.name, id.version);
-            (known.failed, known.asked) = (None, is_explicit || *was_serving);
+            (known.failed, known.requested) = (None, is_explicit || *was_serving);
         }
         for (id, _) in &due {
-            self.settle(&mut scan, &id.name);
+            self.reconcile(&mut scan, &id.name);
         }
         self.list_idle_versions(&scan);
     }

@@ -1,4 +1,4 @@
-//! Loads a version on trial before it enters the cluster, and says what it can do. It serves nothing.
+//! Validates a version by loading it before it enters the cluster, and reports its capabilities. It serves no calls.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -16,20 +16,20 @@ use crate::{
 /// The tasks of a version beyond inference on its own tensors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities {
-    /// By the names of their sections in `model.toml`.
+    /// The tasks, by their section names in `model.toml`.
     sections: BTreeSet<String>,
-    /// Its words for pass and fail, where a list has room for them.
+    /// The pass and fail labels, unless a shortened list omits them.
     verdicts: Option<Vec<String>>,
-    /// Why it has none, where its files ask for one.
+    /// Why the version has no task, although its files configure one.
     rejection: Option<String>,
-    /// The serving pipeline that it would take down, and why.
+    /// The serving pipeline that the version would break, and why.
     misfit: Option<String>,
-    /// Which part of an image it was taught on.
+    /// The image region that the model was taught on.
     framing: Option<Framing>,
 }
 
 impl Capabilities {
-    /// Those of a listed version.
+    /// Returns the capabilities of a listed version.
     #[must_use]
     pub fn of(model: &ModelInfo) -> Self {
         Self::new(&model.tasks, model.engine.as_deref().unwrap_or(&EngineInfo::default()))
@@ -48,40 +48,40 @@ impl Capabilities {
         Self { sections: sections.map(str::to_owned).collect(), verdicts, rejection, misfit: None, framing }
     }
 
-    /// Which part of an image it was taught on; `None` if it was not taught.
+    /// Returns the image region that the model was taught on, or `None` if it was not taught.
     #[must_use]
     pub const fn framing(&self) -> Option<Framing> {
         self.framing
     }
 
-    /// The tasks of `before` that this version lacks, for a message; `None` where it has them all.
+    /// Formats the tasks of `before` that this version lacks. Returns `None` if it has them all.
     #[must_use]
     pub fn lost_since(&self, before: &Self) -> Option<String> {
         let lost: Vec<_> = before.sections.difference(&self.sections).map(String::as_str).collect();
         (!lost.is_empty()).then(|| lost.join(" and "))
     }
 
-    /// Its words for pass and fail, if `before` has others.
+    /// Returns this version's pass and fail labels, if they differ from those of `before`.
     #[must_use]
     pub fn verdicts_since(&self, before: &Self) -> Option<Vec<String>> {
         let before = before.verdicts.as_ref().filter(|words| !words.is_empty())?;
         self.verdicts.clone().filter(|words| words != before)
     }
 
-    /// Why it has no task, though its files ask for one.
+    /// Returns why the version has no task, although its files configure one.
     #[must_use]
     pub fn rejection(&self) -> Option<&str> {
         self.rejection.as_deref()
     }
 
-    /// Which serving pipeline it does not fit, with file and line.
+    /// Returns the serving pipeline that the version is incompatible with, with file and line.
     #[must_use]
     pub fn misfit(&self) -> Option<&str> {
         self.misfit.as_deref()
     }
 }
 
-/// The loaded models, with a version on trial as the default of its model.
+/// The loaded models, with the version under validation as the default of its model.
 struct WithCandidate<'a>(&'a Loader, Arc<Model>);
 
 impl StepSource for WithCandidate<'_> {
@@ -109,21 +109,21 @@ impl Loader {
         let mut scan = repository::read(repository, &BTreeSet::new(), lineside_node_tasks::schema())
             .map_err(|error| format!("its files cannot be read: {error}"))?;
         scan.look_at(&id.name, [id.version]);
-        let checked = self.parts.load_check.as_ref().map(|check| check.of(&scan, id)).transpose()?;
+        let checked = self.context.load_check.as_ref().map(|check| check.of(&scan, id)).transpose()?;
         self.make_room(id, scan.stamps(id).map_or(0, repository::Stamps::bytes))?;
         let steps = super::pipelines::steps_of(&scan, id);
-        // Where models load at a request, a pipeline cannot be judged without one for its steps.
-        if !steps.is_empty() && self.parts.pending_loads.is_some() {
+        // With on-demand loading, the step models must be loaded before a pipeline can be validated.
+        if !steps.is_empty() && self.context.pending_loads.is_some() {
             let mut own = self.scan()?;
             self.load_steps(&mut own, &steps)?;
         }
         let files = Files { checked, ..scan.files(id)? };
-        let ready = guarded(|| self.parts.opener.open(id.name.as_str(), &files, &*self))??;
+        let ready = guarded(|| self.context.opener.open(id.name.as_str(), &files, &*self))??;
         let capabilities = Capabilities::new(&ready.tasks.list(), &ready.info);
         Ok(Capabilities { misfit: self.misfit(id, &files, ready, is_rollback)?, ..capabilities })
     }
 
-    /// Binds the serving pipelines to a version that would take over one of their steps. Gives the first failure.
+    /// Binds the serving pipelines to a version that would take over one of their steps. Returns the first failure.
     fn misfit(
         &self,
         id: &VersionId,
@@ -131,7 +131,7 @@ impl Loader {
         ready: ReadyVersion,
         is_rollback: bool,
     ) -> Result<Option<String>, String> {
-        let serving = self.parts.loaded_models.serving();
+        let serving = self.context.loaded_models.serving();
         let is_affected = |bound: &&Arc<BoundPipeline>| {
             let mut steps = bound.definition.pipeline.models().iter().zip(&bound.stable.steps);
             steps.any(|(step, now)| {

@@ -5,11 +5,11 @@ use lineside_wire::{TaskInfo, chunks};
 use super::elasticity::OpenedVersion;
 
 impl OpenedVersion<'_> {
-    /// Whether the texts, documents or records of a request may run apart.
+    /// Whether the texts, documents or records of a request may run separately.
     pub(super) fn splits_task(&self, tasks: &[TaskInfo]) -> bool {
         let takes_one_row = self.signature.inputs.iter().any(|input| input.shape.first() == Some(&1));
         let has_task = tasks.iter().any(|task| match task.section.as_str() {
-            // Without independent rows they run singly, which no chunk changes.
+            // Without independent rows, texts run one by one, so chunking does not change their results.
             TaskInfo::EMBED | TaskInfo::CLASSIFY | TaskInfo::RERANK => true,
             TaskInfo::TABLE => self.has_independent_rows || takes_one_row,
             _ => false,
@@ -20,19 +20,19 @@ impl OpenedVersion<'_> {
     /// Returns the input bytes of the smallest chunk of raw tensors; `None` if they must not be split.
     pub(super) fn chunk_bytes(&self) -> Option<u64> {
         let limits = &self.settings.limits;
-        // Chunks would pass a limit that is to reject their request.
+        // Chunking would bypass a limit that should reject the whole request.
         let is_limited =
             self.settings.rows_max() != 0 || limits.elements_max.is_some() || !limits.max_shape.is_empty();
         if is_limited || !self.may_split_rows() {
             return None;
         }
-        let rows = chunk_rows(&self.tried.measured.timings)?.max(self.batching.max_size);
-        rows.checked_mul(self.tried.run?.input_bytes)
+        let rows = chunk_rows(&self.validation.measured.timings)?.max(self.batching.max_size);
+        rows.checked_mul(self.validation.run?.input_bytes)
     }
 }
 
-/// Returns the rows that run in the time of a chunk, from rows and nanoseconds of measured runs. `None` where more rows
-/// took hardly longer: chunks would multiply the cost of a run.
+/// Returns how many rows run in a chunk's target time, given measured pairs of rows and nanoseconds. Returns `None` if
+/// the time barely grows with the rows, since chunks would multiply the fixed cost of a run.
 fn chunk_rows(timings: &[(u64, u64)]) -> Option<u64> {
     let (&(few, short), &(many, long)) = timings.first().zip(timings.last())?;
     if long < short.saturating_add(short / 2) {
@@ -57,10 +57,10 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// What a model with this `model.toml` and this task is allowed, whose rows of 100 bytes take 10 ms each.
+    /// Returns the chunking allowed for a model with this `model.toml` and task, whose 100-byte rows take 10 ms each.
     fn allowed(settings: &str, section: &str, has_independent_rows: bool) -> (bool, Option<u64>) {
         let settings: Settings = toml::from_str(settings).unwrap();
-        let tried = ValidationResult {
+        let validation = ValidationResult {
             measured: Measurement { unfit: None, timings: vec![(1, 10 * MS), (4, 40 * MS)] },
             run: Some(RunTime { input_bytes: 100, took: Duration::from_millis(10) }),
             ..ValidationResult::default()
@@ -69,7 +69,7 @@ mod tests {
             settings: &settings,
             scanned: &ScannedModel::default(),
             signature: &Signature::default(),
-            tried: &tried,
+            validation: &validation,
             batching: &Decision::default(),
             has_independent_rows,
             is_on_cpu: true,

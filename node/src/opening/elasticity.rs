@@ -9,8 +9,8 @@ use lineside_node_runtime::{backend::Session, measure::Decision, validation::Val
 
 use crate::elastic::{Elasticity, LONG_RUN};
 
-/// Smallest model that gets a wide session although no long run was measured, because the size of its real inputs is not
-/// known. Whether a run uses it follows from the times of those before.
+/// Smallest model that gets a wide session although no long run was measured, because the size of its real inputs is
+/// not known. Whether a run uses it depends on earlier run times.
 const UNMEASURED_BYTES_MIN: u64 = 1 << 20;
 
 /// What is known of a version once its sessions are open.
@@ -18,40 +18,40 @@ pub(super) struct OpenedVersion<'a> {
     pub(super) settings: &'a Settings,
     pub(super) scanned: &'a ScannedModel,
     pub(super) signature: &'a Signature,
-    pub(super) tried: &'a ValidationResult,
+    pub(super) validation: &'a ValidationResult,
     pub(super) batching: &'a Decision,
     pub(super) has_independent_rows: bool,
     pub(super) is_on_cpu: bool,
 }
 
-/// Whether a wide session may pay, as far as is known before the model is opened.
-pub(super) fn may_gain(scanned: &ScannedModel, tried: Option<&ValidationResult>) -> bool {
-    tried.is_none_or(is_long) || UNMEASURED_BYTES_MIN <= scanned.bytes
+/// Whether a wide session may be faster, as far as is known before the model is opened.
+pub(super) fn may_gain(scanned: &ScannedModel, validation: Option<&ValidationResult>) -> bool {
+    validation.is_none_or(is_long) || UNMEASURED_BYTES_MIN <= scanned.bytes
 }
 
 impl OpenedVersion<'_> {
-    /// Keeps the wide session if the model gains from it. Also returns a finding for a person, where there is one.
+    /// Keeps the wide session if the model gains from it. Also returns a finding for the operator, if any.
     pub(super) fn elasticity(&self, wide: Option<(Box<dyn Session>, u32)>) -> (Elasticity, Option<String>) {
-        let Self { settings, scanned, tried, batching, .. } = self;
+        let Self { settings, scanned, validation, batching, .. } = self;
         if !self.is_on_cpu {
             return (Elasticity::default(), None);
         }
         if settings.instances.is_explicit() {
             let finding =
-                is_long(tried).then(|| "idle cores are not used, because [instances] is set".to_owned());
+                is_long(validation).then(|| "idle cores are not used, because [instances] is set".to_owned());
             return (Elasticity::default(), finding);
         }
         let varies = self.signature.inputs.iter().any(|input| input.shape.iter().skip(1).any(|dim| *dim < 0));
-        let is_unmeasured = (varies || tried.run.is_none()) && UNMEASURED_BYTES_MIN <= scanned.bytes;
-        let wide = wide.filter(|_| is_long(tried) || is_unmeasured);
+        let is_unmeasured = (varies || validation.run.is_none()) && UNMEASURED_BYTES_MIN <= scanned.bytes;
+        let wide = wide.filter(|_| is_long(validation) || is_unmeasured);
         let finding =
             wide.as_ref().map(|(_, threads)| format!("a long run on an idle node uses {threads} cores"));
-        // Parts below the best batch size would cost more than their cores give.
-        let part_rows_min = self.may_split_rows().then(|| batching.max_size.max(1));
-        (Elasticity { is_enabled: true, wide, part_rows_min, measured: tried.run }, finding)
+        // Shards below the best batch size would cost more than the extra cores gain.
+        let shard_rows_min = self.may_split_rows().then(|| batching.max_size.max(1));
+        (Elasticity { is_enabled: true, wide, shard_rows_min, measured: validation.run }, finding)
     }
 
-    /// Whether the rows of a request may run apart.
+    /// Whether the rows of a request may run separately.
     pub(super) fn may_split_rows(&self) -> bool {
         let Settings { batching, sequence, .. } = self.settings;
         // With the mode "on", this size states that rows are independent, and only declines dynamic batching.
@@ -60,6 +60,6 @@ impl OpenedVersion<'_> {
     }
 }
 
-fn is_long(tried: &ValidationResult) -> bool {
-    tried.run.is_some_and(|run| LONG_RUN <= run.took)
+fn is_long(validation: &ValidationResult) -> bool {
+    validation.run.is_some_and(|run| LONG_RUN <= run.took)
 }

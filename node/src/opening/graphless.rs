@@ -25,13 +25,13 @@ use crate::{
     worker::ReopenSession,
 };
 
-/// Most default workers of a pipeline for images. Each holds a decoded image: 15 MB for 5 megapixels, 200 MB at most.
+/// Cap on the default workers of an image pipeline. Each holds a decoded image: 15 MB for 5 megapixels, 200 MB at most.
 const IMAGE_WORKERS_MAX: usize = 8;
 
-/// Most default workers of a pipeline of tensors. Each is a thread that waits.
+/// Cap on the default workers of a tensor pipeline. Each is a mostly blocked thread.
 const TENSOR_WORKERS_MAX: usize = 64;
 
-/// A WebAssembly module that was compiled.
+/// A compiled WebAssembly module.
 pub(crate) struct Module {
     pub(crate) signature: Signature,
     memory_bytes: u64,
@@ -42,7 +42,7 @@ impl ModelOpener {
     /// Binds a pipeline to the models that `steps` has now.
     ///
     /// # Errors
-    /// For the person who wrote it, with file and line.
+    /// Returns a message for the pipeline's author, with file and line.
     pub(crate) fn open_pipeline(
         &self,
         definition: &Arc<Definition>,
@@ -88,7 +88,7 @@ impl ModelOpener {
         if let Some(session) = ready.sessions.first_mut() {
             let (tasks, warnings) =
                 version.tasks(&signature, &GraphAnalysis::default(), Some(session.as_mut() as _))?;
-            // A module has no graph to prove anything from.
+            // A module has no graph from which to prove row independence.
             let has_independent_rows = tasks.batches_texts();
             let tasks = tasks.with_independent_rows(has_independent_rows);
             guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
@@ -100,7 +100,7 @@ impl ModelOpener {
         Ok(ready)
     }
 
-    /// A version that takes its own tensors, one request at a time on each worker.
+    /// Builds a version that takes raw tensors, without batching.
     fn graphless(
         version: ScannedVersion<'_>,
         signature: &Signature,
@@ -109,7 +109,7 @@ impl ModelOpener {
         provider: &str,
     ) -> Result<ReadyVersion, String> {
         let ScannedVersion { source, settings, graph, .. } = version;
-        settings.check(Some(signature)).map_err(|wrong| source.tell(&wrong))?;
+        settings.check(Some(signature)).map_err(|error| source.tell(&error))?;
         let count = settings.instances.count.map_or(default_count, |count| count as usize).max(1);
         let sessions = (0..count).map(|_| session()).collect::<Result<_, _>>();
         let decision = Decision { max_size: 1, finding: String::new() };
@@ -135,7 +135,7 @@ impl ModelOpener {
     }
 }
 
-/// How many requests at once fill the batches of every session of each step.
+/// Returns how many concurrent requests fill the batches of every session of each step.
 fn workers(binding: &Binding) -> usize {
     let capacities = binding.steps.iter().map(|step| {
         let batch = step.model.info.batching.as_ref().map_or(1, |batching| batching.max_size);
@@ -148,7 +148,7 @@ fn workers(binding: &Binding) -> usize {
 /// Reads the steps of a pipeline's file.
 ///
 /// # Errors
-/// With file and line.
+/// The file is invalid. The message has file and line.
 pub(crate) fn parse(source: &Source) -> Result<Pipeline, String> {
     Pipeline::parse(source.text()).map_err(|PipelineError { line, message }| source.at(line, &message))
 }
@@ -168,7 +168,7 @@ pub(super) fn definition(name: &str, version: ScannedVersion<'_>) -> Result<Arc<
 /// Validates and compiles a module.
 ///
 /// # Errors
-/// The module or its section `[wasm]` is wrong.
+/// The module or its section `[wasm]` is invalid.
 #[cfg(feature = "wasm")]
 pub(crate) fn compile(files: &Files, source: &Source) -> Result<Module, String> {
     let opened = lineside_node_wasm::WasmModel::open(&files.model, source.text());

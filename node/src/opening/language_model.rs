@@ -19,27 +19,28 @@ use lineside_wire::{Datatype, EngineInfo, TEXT_REVISION, TensorSpec, TextModel};
 
 use crate::{batcher::BatchRules, elastic::Elasticity, model::ReadyVersion, opening::ModelOpener};
 
-/// What it takes and gives as Triton's clients name it. Gateways make texts of it: no node takes these as tensors.
+/// Returns the signature that Triton's clients expect. Gateways translate it to generation calls: no node accepts these
+/// tensors.
 fn signature() -> Signature {
     let text = |name: &str| TensorSpec { name: name.to_owned(), datatype: Datatype::Bytes, shape: vec![1] };
     Signature { inputs: vec![text("text_input")], outputs: vec![text("text_output")] }
 }
 
 impl ModelOpener {
-    /// Opens the language model in a folder, which a trial has opened before where trials are made.
+    /// Opens the language model in `folder`, after its validation run if those are enabled.
     ///
     /// # Errors
-    /// For the person who put it there.
+    /// Returns a message for the operator.
     pub(crate) fn open_language_model(
         &self,
         folder: &Path,
         settings: Settings,
         source: &Source,
         scanned: &ScannedModel,
-        tried: &ValidationResult,
+        validation: &ValidationResult,
     ) -> Result<ReadyVersion, String> {
         let untried = || choose(&settings.generate, cores(), |_, _| Err(ComparisonError::NoTrial));
-        let ThreadChoice { threading, finding, .. } = tried.threads.clone().unwrap_or_else(untried);
+        let ThreadChoice { threading, finding, .. } = validation.threads.clone().unwrap_or_else(untried);
         let config =
             GeneratorConfig::from_settings(&self.library, &settings, threading, self.schema_trial.clone());
         let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
@@ -49,7 +50,7 @@ impl ModelOpener {
         let info = EngineInfo {
             sha256: scanned.sha256.clone(),
             file_bytes: scanned.bytes,
-            memory_bytes: tried.memory_bytes,
+            memory_bytes: validation.memory_bytes,
             provider: "cpu".to_owned(),
             finding: match &scanned.gguf {
                 Some(gguf) => format!("the model is {gguf}; {finding}"),

@@ -1,7 +1,7 @@
 //! Decides once for each version whether its rows are independent, and from that whether it is batched. Pure.
 //!
-//! Everything that joins, pads or cuts rows follows this answer. It takes a proof or a statement: samples can only veto,
-//! because saturation, thresholds and integer outputs hide a dependence from them.
+//! All batching, padding and splitting of rows follows this decision. Independence needs a proof or a declaration:
+//! samples can only veto, because saturation, thresholds and integer outputs hide a dependence from them.
 
 use lineside_node_repository::{
     Signature,
@@ -17,13 +17,13 @@ const MAX_BATCH_SIZE: &str = "max_batch_size in config.pbtxt";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RowIndependence {
     Proven,
-    /// By this setting or task.
+    /// The named setting or task declares the rows independent.
     Stated(&'static str),
-    /// The settings forbid joining and cutting rows.
+    /// The settings forbid batching and splitting rows.
     Off,
-    /// Why the proof ends. A statement overrides it.
+    /// The proof failed for this reason. A declaration overrides that.
     Unproven(String),
-    /// What the shapes or the probe have shown. Nothing overrides it.
+    /// The shapes or the probe have shown a dependence. Nothing overrides that.
     Vetoed(String),
 }
 
@@ -52,9 +52,9 @@ impl RowEvidence<'_> {
             }
             (_, Some(veto)) => RowIndependence::Vetoed(veto.clone()),
             (Ok(()), None) => RowIndependence::Proven,
-            // Triton's `dynamic_batching` sets this mode too, but only as a demand.
+            // Triton's `dynamic_batching` sets this mode too, but only requests batching, and declares nothing.
             _ if mode == BatchingMode::On && !self.is_triton() => RowIndependence::Stated(MODE_ON),
-            // The statements below are usually older than the quantisation, whose effect the probe may miss.
+            // The declarations below are usually older than the quantisation, whose effect the probe may miss.
             _ if self.is_dynamically_quantized => {
                 let reason = "it is dynamically quantised (DynamicQuantizeLinear), so a row's result depends on its batch";
                 if self.is_triton() {
@@ -72,7 +72,7 @@ impl RowEvidence<'_> {
     /// Decides on dynamic batching, with a finding that also explains `rows`. Also returns a warning.
     ///
     /// # Errors
-    /// `model.toml` demands batches of a model that cannot have them.
+    /// `model.toml` requires batching, which the model does not support.
     pub(super) fn batching(
         &self,
         rows: &RowIndependence,
@@ -116,7 +116,8 @@ impl RowEvidence<'_> {
     }
 }
 
-/// `/config` cannot describe batches of such a model. It is no veto: LightGBM declares one label, and gives one per row.
+/// Describes an output with a fixed first dimension, for which `/config` cannot describe batches. That is not a veto:
+/// LightGBM declares one label, but returns one per row.
 fn fixed_output(signature: &Signature, batching: &Batching) -> Option<String> {
     let fixed = signature.outputs.iter().find(|spec| spec.shape.first().is_some_and(|dim| *dim >= 0))?;
     (batching.max_size != Some(1))

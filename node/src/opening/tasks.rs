@@ -13,7 +13,7 @@ use lineside_node_tasks::{TaskModel, Tasks};
 /// A version whose settings were read and whose graph was scanned.
 #[derive(Clone, Copy)]
 pub(crate) struct ScannedVersion<'a> {
-    /// The operator's repository. A replica lies in another one.
+    /// The operator's repository. A replica is stored in another one.
     pub(crate) repository: &'a Path,
     pub(crate) files: &'a Files,
     pub(crate) source: &'a Source,
@@ -22,10 +22,10 @@ pub(crate) struct ScannedVersion<'a> {
 }
 
 impl ScannedVersion<'_> {
-    /// Its tasks, probed where there is a session, and warnings about them.
+    /// Returns the version's tasks and warnings about them. With a `session`, the tasks are probed.
     ///
     /// # Errors
-    /// A task that its settings name does not fit it.
+    /// A configured task does not match the model.
     pub(crate) fn tasks(
         self,
         signature: &Signature,
@@ -40,10 +40,10 @@ impl ScannedVersion<'_> {
         let model =
             TaskModel { signature, folder: &folder, graph: self.graph, append_command: &append_command };
         guarded(|| Tasks::open_analyzed(self.settings, model, analysis, session))?
-            .map_err(|wrong| self.source.tell(&wrong))
+            .map_err(|error| self.source.tell(&error))
     }
 
-    /// The shell command that adds lines to the version's settings, in a way that the cluster takes over.
+    /// Returns the shell command that appends `toml` to the version's settings, such that the cluster picks it up.
     fn append_command(self, toml: &str) -> String {
         let Files { repository, settings, .. } = self.files;
         let append = |file: &Path| {
@@ -54,7 +54,7 @@ impl ScannedVersion<'_> {
         if fs::canonicalize(self.repository).is_ok_and(|own| own == *repository) {
             return append(&repository.join(settings));
         }
-        // A replica is never edited in place. Its settings lie in the model's directory, as `pull` writes them.
+        // A replica is never edited in place. Its settings are in the model's directory, as `pull` writes them.
         let name = settings.iter().next().unwrap_or_default().display();
         format!("lineside models pull {name}\n{}\nlineside models push {name}", append(settings))
     }

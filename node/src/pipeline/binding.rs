@@ -30,8 +30,10 @@ pub(crate) struct Definition {
 
 /// Where a pipeline finds the models of its steps.
 pub(crate) trait StepSource {
+    /// Resolves the versions that may run a step.
+    ///
     /// # Errors
-    /// Why no step can run this model now.
+    /// Returns why the model is unavailable.
     fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String>;
 
     fn queue(&self) -> StepQueue;
@@ -71,7 +73,7 @@ impl StepVersions {
         (self.stable.serial, self.candidate.as_ref().map(|(_, model)| model.serial))
     }
 
-    /// Its step, with the new version if that is the one of `canary`.
+    /// Binds `step` to the candidate version if that belongs to the rollout `canary`, and otherwise to the stable one.
     fn step(&self, step: &StepModel, canary: Option<&Arc<RunningRollout>>) -> BoundStep {
         let (model, rollout) = match &self.candidate {
             Some((rollout, model)) if canary.is_some_and(|canary| Arc::ptr_eq(canary, rollout)) => {
@@ -85,10 +87,10 @@ impl StepVersions {
 }
 
 impl Definition {
-    /// Binds it to the models that serve now, and checks its known answers with them.
+    /// Binds the pipeline to the serving models, and runs its golden tests with them.
     ///
     /// # Errors
-    /// A model does not serve or does not fit, with file and line.
+    /// A model is not serving or is incompatible. The message has file and line.
     pub(crate) fn bind(self: &Arc<Self>, source: &dyn StepSource) -> Result<BoundPipeline, String> {
         let find = |step: &StepModel| {
             let found = source.find(&step.model, step.version);
@@ -110,7 +112,7 @@ impl Definition {
         rollouts.dedup_by(|one, other| one.id == other.id);
         for rollout in rollouts {
             let binding = self.binding(&found, Some(rollout), &bound.queue).and_then(|binding| {
-                // Callers were told the signature of the stable binding.
+                // Callers rely on the advertised signature, which is the stable binding's.
                 let is_same = binding.plan.signature() == bound.stable.plan.signature();
                 is_same.then_some(binding).ok_or_else(|| "it changes the inputs or outputs".to_owned())
             });
@@ -138,7 +140,7 @@ impl Definition {
         let facts: Vec<_> = steps.iter().map(|step| facts(&step.model)).collect();
         let plan = self.pipeline.bind(&facts);
         let plan = plan.map_err(|PipelineError { line, message }| {
-            // The file may be as it was, and a model's new version the cause.
+            // Name the versions: the file may be unchanged, and a new model version the cause.
             let ids: BTreeSet<_> = steps.iter().map(|step| &step.model.id).collect();
             let ids: Vec<_> = ids.iter().map(|id| format!("{} version {}", id.name, id.version)).collect();
             self.source.at(line, &format!("{message} (with {})", ids.join(", ")))
@@ -152,13 +154,13 @@ impl Definition {
     }
 }
 
-/// Why a pipeline does not serve, where the cause is the model of a step.
+/// Formats a pipeline error that a step's model caused.
 pub(crate) fn step_error(source: &Source, step: &StepModel, reason: &str) -> String {
     let StepModel { step, model, line, .. } = step;
     source.at(*line, &format!("step {step:?} needs the model {model}; {reason}"))
 }
 
-/// The reason against a step whose model is a pipeline.
+/// The error for a step whose model is a pipeline.
 pub(crate) const NESTED: &str = "that is a pipeline, and pipelines do not nest: copy its steps into this one";
 
 fn usable(found: StepVersions) -> Result<StepVersions, String> {

@@ -10,7 +10,7 @@ use crate::{
 impl RunningRollout {
     /// Which version runs the steps of the next request.
     pub(crate) fn route_step(&self, is_retry: bool) -> Route {
-        match self.verdict.get() {
+        match self.decision.get() {
             Some(Decision::Promote) => Route::Candidate,
             Some(Decision::RollBack(_)) => Route::Stable,
             None if is_retry => Route::Stable,
@@ -18,22 +18,22 @@ impl RunningRollout {
         }
     }
 
-    pub(crate) fn step_answered(&self, side: Side, output: &StepOutput) {
-        // What is uncertain counts for the new version, as for a direct call.
+    pub(crate) fn step_succeeded(&self, side: Side, output: &StepOutput) {
+        // Uncertainty favours the new version, as for a direct call.
         let saved = match side {
             Side::Stable => output.saved.at_most,
             Side::Candidate => output.saved.estimate,
         };
         self.count_verdicts(side, || &output.tensors);
-        self.note(|rollout| rollout.answered(side, output.ran + saved));
+        self.update(|rollout| rollout.record_success(side, output.ran + saved));
     }
 
     pub(crate) fn step_lost(&self, side: Side) {
-        self.note(|rollout| rollout.lost(side));
+        self.update(|rollout| rollout.lost(side));
     }
 
-    /// The new version failed where the old one succeeded.
+    /// Records that the new version failed where the old one succeeded.
     pub(crate) fn step_failed(&self, fault: &Fault) {
-        self.note(|rollout| rollout.failed(&fault.message));
+        self.update(|rollout| rollout.failed(&fault.message));
     }
 }

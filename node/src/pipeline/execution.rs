@@ -10,12 +10,12 @@ use lineside_wire::{Executed, ExecutionInfo, Fault, FaultCode, InferParams, Para
 use tokio::time::Instant;
 
 use super::{
-    Binding, StepOutput, StepQueue, StepTerms, bare_params, binding::BoundStep, parts::Parts,
+    Binding, StepOutput, StepQueue, StepTerms, bare_params, binding::BoundStep, parts::SubBatches,
     step_queue::StepReply,
 };
 use crate::{cancellation::is_abandoned, model::Model, reply::SavedTime, rollout::Side};
 
-/// A request that fits its pipeline.
+/// A request that was validated against its pipeline.
 pub(crate) struct PipelineInput<'a> {
     pub(crate) image: Option<Arc<DecodedImage>>,
     pub(crate) inputs: &'a [Tensor],
@@ -31,13 +31,13 @@ type StepEnd = (usize, Result<StepOutput, Fault>);
 /// One pass through a pipeline. Dropped early, it cancels the steps that still wait or run.
 pub(super) struct Execution<'a> {
     binding: &'a Binding,
-    /// The binding whose new version gets a copy of its steps.
+    /// The binding whose canary version gets shadow copies of its steps.
     shadow: Option<&'a Binding>,
     copies: Vec<(&'a BoundStep, Request)>,
     queue: &'a StepQueue,
     terms: StepTerms,
     stop: &'a Receiver<()>,
-    /// Not the caller's own flag: a failed step cancels the others, and the caller still wants to hear of it.
+    /// Separate from the caller's flag: a failed step cancels the others, but the caller still needs the error.
     cancelled: Cancelled,
     /// When each step in flight was queued.
     in_flight: BTreeMap<usize, Instant>,
@@ -66,8 +66,10 @@ impl<'a> Execution<'a> {
         }
     }
 
+    /// Runs all steps.
+    ///
     /// # Errors
-    /// The first fault of a step, with its name.
+    /// Returns the first fault of a step, with the step's name.
     pub(super) fn run(mut self, input: &PipelineInput<'_>) -> Result<StepOutput, Fault> {
         let begun = Instant::now();
         let size = input.image.as_ref().map(|image| image.size());
@@ -78,9 +80,9 @@ impl<'a> Execution<'a> {
         loop {
             for mut call in run.ready()? {
                 let rows_max = self.binding.steps[call.model].model.info.rows_max;
-                if let Some(mut parts) = Parts::of(&call.work, rows_max) {
-                    call.work = parts.next_work().unwrap_or(call.work);
-                    split.insert(call.model, parts);
+                if let Some(mut batches) = SubBatches::of(&call.work, rows_max) {
+                    call.work = batches.next_work().unwrap_or(call.work);
+                    split.insert(call.model, batches);
                 }
                 self.start(call, input.image.as_ref())?;
             }
@@ -92,15 +94,15 @@ impl<'a> Execution<'a> {
             let output = outcome.map_err(|fault| in_step(&self.binding.steps[index], fault))?;
             saved.add(output.saved.estimate, output.saved.at_most);
             let mut tensors = output.tensors;
-            if let Some(parts) = split.get_mut(&index) {
-                parts.add(tensors);
-                // One at a time: steps pass every limit of the queue, so they must not flood it.
-                if let Some(work) = parts.next_work() {
+            if let Some(batches) = split.get_mut(&index) {
+                batches.add(tensors);
+                // One at a time: steps bypass every limit of the queue, so they must not flood it.
+                if let Some(work) = batches.next_work() {
                     self.start(Call { model: index, work }, None)?;
                     self.in_flight.insert(index, queued);
                     continue;
                 }
-                tensors = parts.join().map_err(|fault| in_step(&self.binding.steps[index], fault))?;
+                tensors = batches.join().map_err(|fault| in_step(&self.binding.steps[index], fault))?;
             }
             run.complete(index, tensors, queued.elapsed())?;
         }
@@ -130,11 +132,11 @@ impl<'a> Execution<'a> {
         let (ends, rollout) = (self.ends.0.clone(), step.rollout.clone());
         let reply = StepReply::new(self.cancelled.clone(), move |outcome| {
             match (&rollout, &outcome) {
-                (Some((rollout, side)), Ok(output)) => rollout.step_answered(*side, output),
+                (Some((rollout, side)), Ok(output)) => rollout.step_succeeded(*side, output),
                 (Some((rollout, side)), Err(fault)) if is_abandoned(fault) => rollout.step_lost(*side),
                 _ => {}
             }
-            // Fails only where the request has ended without this step.
+            // Fails only if the request has ended without this step.
             drop(ends.try_send((index, outcome)));
         });
         self.in_flight.insert(index, Instant::now());
@@ -142,14 +144,14 @@ impl<'a> Execution<'a> {
         Ok(())
     }
 
-    /// Gives the new version what the old one has just answered, so that a fault is the new one's own.
+    /// Sends the canary the requests that the stable version has just completed, so that any fault is the canary's own.
     fn start_copies(&mut self) {
         for (step, request) in self.copies.drain(..) {
-            // A copy never makes a request wait.
+            // A shadow copy must never delay a request.
             let is_idle = self.queue.queue.has_idle_slot() && step.model.queue.has_idle_session();
             let Some((rollout, side)) = step.rollout.clone().filter(|_| is_idle) else { continue };
             let reply = StepReply::new(Cancelled::default(), move |outcome| match outcome {
-                Ok(output) => rollout.step_answered(side, &output),
+                Ok(output) => rollout.step_succeeded(side, &output),
                 Err(fault) if is_abandoned(&fault) => rollout.step_lost(side),
                 Err(fault) => rollout.step_failed(&fault),
             });
@@ -185,7 +187,7 @@ impl Drop for Execution<'_> {
     fn drop(&mut self) {
         if !self.in_flight.is_empty() {
             self.cancelled.set();
-            self.queue.watch.look();
+            self.queue.canceller.wake();
         }
     }
 }
@@ -201,8 +203,8 @@ fn fit(model: &Model, work: Work, image: Option<&Arc<DecodedImage>>) -> Result<R
     }
 }
 
-/// A step's fault as the pipeline's. Steps have no side effects, so its code and `executed` tell failover what they would
-/// for a direct call: whether another node may repeat everything.
+/// Converts a step's fault into the pipeline's. Steps have no side effects, so the code and `executed` mean the same to
+/// failover as for a direct call: whether another node may retry the whole request.
 fn in_step(step: &BoundStep, mut fault: Fault) -> Fault {
     let (name, id) = (&step.name, &step.model.id);
     fault.message = format!("step {name:?} ({} version {}): {}", id.name, id.version, fault.message);

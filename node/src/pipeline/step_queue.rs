@@ -20,7 +20,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct StepQueue {
     pub(crate) queue: Arc<Queue>,
-    pub(crate) watch: Arc<Canceller>,
+    pub(crate) canceller: Arc<Canceller>,
 }
 
 /// What every step inherits from the pipeline's request.
@@ -35,7 +35,7 @@ pub(crate) struct StepTerms {
 /// The result of a step, or of all steps.
 pub(crate) struct StepOutput {
     pub(crate) tensors: Vec<Tensor>,
-    /// Without the time in a queue.
+    /// The run time, excluding queue delay.
     pub(crate) ran: Duration,
     pub(crate) saved: SavedTime,
 }
@@ -78,7 +78,7 @@ impl StepQueue {
             permit,
         };
         match model.push_step(WaitingRequest { job, meta }) {
-            Ok(()) => self.watch.by(deadline),
+            Ok(()) => self.canceller.wake_by(deadline),
             Err(job) => {
                 let text = format!("{} lost its sessions; see the node's log", model.id.name);
                 job.reply.fail(&Fault::new(FaultCode::ModelUnavailable, text), None);

@@ -92,7 +92,7 @@ mod tests {
         (0..5).for_each(|_| callers.decrement(flood));
         (0..4).for_each(|_| callers.increment(second));
         callers.increment(quiet);
-        // Three of ten each.
+        // The fair share is three of ten.
         assert_eq!(callers.victim_for(quiet, 10), Some(flood));
         assert_eq!(callers.victim_for(second, 10), None, "it has its share");
         assert_eq!(callers.victim_for(flood, 10), None);

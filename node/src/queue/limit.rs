@@ -181,9 +181,9 @@ mod tests {
             // One run exceeds the target delay, so only one call is queued.
             (2_000, 2_500, 1..=1),
         ] {
-            let mut floor = Saturated::with(64, ms(run), ms(time));
-            floor.runs(300);
-            let later = floor.runs(300);
+            let mut saturated = Saturated::with(64, ms(run), ms(time));
+            saturated.runs(300);
+            let later = saturated.runs(300);
             assert!(later.iter().all(|current| settled.contains(current)), "{run} {time}: {later:?}");
             assert!(later.windows(2).all(|two| two[0] == two[1]), "it swings: {later:?}");
         }
@@ -191,12 +191,12 @@ mod tests {
 
     #[test]
     fn it_falls_in_some_steps_and_is_back_within_a_second_or_so() {
-        let mut floor = Saturated::with(64, ms(100), ms(1_000));
-        floor.runs(80);
-        assert!(floor.limit.get() <= 8, "{:?}", floor.limit);
+        let mut saturated = Saturated::with(64, ms(100), ms(1_000));
+        saturated.runs(80);
+        assert!(saturated.limit.get() <= 8, "{:?}", saturated.limit);
         // The model is fast again, and rejections raise the limit.
-        floor.run = ms(2);
-        let calls = floor.runs(2_000).iter().position(|current| *current == 64).expect("it comes back");
+        saturated.run = ms(2);
+        let calls = saturated.runs(2_000).iter().position(|current| *current == 64).expect("it comes back");
         assert!(calls < 1_000, "two seconds are {calls} calls");
     }
 

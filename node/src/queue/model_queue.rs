@@ -22,7 +22,7 @@ pub(crate) struct ModelQueue {
     rules: BatchRules,
     /// Queued calls by priority level, highest priority first.
     pub(super) queued: Box<[AtomicUsize]>,
-    /// The inspections among them.
+    /// The number of queued calls that are inspections.
     pub(super) line_queued: AtomicUsize,
     /// Calls that hold or have reserved a session. The excess over `sessions` is the number of overtaken reservations.
     pub(super) sessions_held: AtomicUsize,

@@ -24,10 +24,10 @@ const RETRIES: u32 = 2;
 const FULL_FOR_MAX: Duration = Duration::from_secs(1);
 
 /// A seeded random number generator.
-struct Chance(u64);
+struct Rng(u64);
 
-impl Chance {
-    /// From 0 to 1.
+impl Rng {
+    /// Returns a number between 0 and 1.
     fn next(&mut self) -> f64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -78,7 +78,7 @@ struct Second {
     answered: u32,
     rejected: u32,
     late: u32,
-    /// Of one node, at its end.
+    /// The first node's limit at the end of the second.
     room: usize,
 }
 
@@ -86,11 +86,11 @@ struct World {
     nodes: Vec<Node>,
     events: BinaryHeap<Reverse<(Instant, u64, Event)>>,
     number: u64,
-    chance: Chance,
+    rng: Rng,
     began: Instant,
     now: Instant,
     seconds: BTreeMap<u64, Second>,
-    /// New requests a second.
+    /// New requests per second.
     load: f64,
 }
 
@@ -108,7 +108,7 @@ impl World {
             nodes: (0..NODES).map(node).collect(),
             events: BinaryHeap::new(),
             number: 0,
-            chance: Chance(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
+            rng: Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
             began: now,
             now,
             seconds: BTreeMap::new(),
@@ -143,11 +143,11 @@ impl World {
             self.now = when;
             match event {
                 Event::Fresh => {
-                    let next = self.now + self.chance.gap(self.load);
+                    let next = self.now + self.rng.gap(self.load);
                     self.at(next, Event::Fresh);
-                    self.ask(RETRIES);
+                    self.route(RETRIES);
                 }
-                Event::Back { retries } => self.ask(retries),
+                Event::Back { retries } => self.route(retries),
                 Event::Ends { node } => self.ends(node),
             }
             let room = self.nodes[0].queue.load().limit as usize;
@@ -156,8 +156,8 @@ impl World {
         self.now = until;
     }
 
-    /// Routes a request to the idlest node that has room, and to the other one when it has none.
-    fn ask(&mut self, retries: u32) {
+    /// Routes a request to the least loaded node that is not full, and to the other one on rejection.
+    fn route(&mut self, retries: u32) {
         self.second().requests += 1;
         let request = Request { retries, deadline: self.now + DEADLINE };
         let mut again: Option<Duration> = None;
@@ -179,7 +179,7 @@ impl World {
         if let Some(retries) = request.retries.checked_sub(1) {
             // At least a second, as in `Retry-After`, plus jitter.
             let wait =
-                again.unwrap_or_default().max(Duration::from_secs(1)).mul_f64(1.0 + self.chance.next() / 2.0);
+                again.unwrap_or_default().max(Duration::from_secs(1)).mul_f64(1.0 + self.rng.next() / 2.0);
             self.at(self.now + wait, Event::Back { retries });
         }
     }
@@ -222,7 +222,7 @@ impl World {
             Permit::start_batch([&mut call.permit], now);
             self.nodes[at].runs = Some(call);
             // Runs differ by a fifth.
-            let elapsed = RUN.mul_f64(0.9 + self.chance.next() / 5.0);
+            let elapsed = RUN.mul_f64(0.9 + self.rng.next() / 5.0);
             self.at(now + elapsed, Event::Ends { node: at });
         }
     }
@@ -239,7 +239,7 @@ impl World {
         self.take(at);
     }
 
-    /// The sum of these seconds, and the least and most room.
+    /// Returns the totals over `seconds`, and the minimum and maximum limit.
     fn sum(&self, seconds: std::ops::Range<u64>) -> (Second, usize, usize) {
         let mut sum = Second { ..Second::default() };
         let mut least = usize::MAX;

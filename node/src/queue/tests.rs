@@ -24,7 +24,7 @@ fn model_queue(sessions: usize) -> Arc<ModelQueue> {
     Arc::new(ModelQueue::new(sessions, usize::MAX, BatchRules::default()))
 }
 
-fn floor(sessions: usize, max: usize) -> (Arc<Queue>, Arc<ModelQueue>) {
+fn queues(sessions: usize, max: usize) -> (Arc<Queue>, Arc<ModelQueue>) {
     (queue(sessions, max), model_queue(sessions))
 }
 
@@ -32,7 +32,7 @@ fn queue(sessions: usize, max: usize) -> Arc<Queue> {
     Arc::new(Queue::new(sessions, max, false))
 }
 
-/// Asks at a time that does not matter.
+/// Requests admission at an arbitrary time.
 fn admit(
     queue: &Arc<Queue>,
     model_queue: &Arc<ModelQueue>,
@@ -41,18 +41,18 @@ fn admit(
     queue.admit(model_queue, request, Instant::now())
 }
 
-fn begin<'a>(places: impl IntoIterator<Item = &'a mut Permit>) {
-    Permit::start_batch(places, Instant::now());
+fn begin<'a>(permits: impl IntoIterator<Item = &'a mut Permit>) {
+    Permit::start_batch(permits, Instant::now());
 }
 
-/// Running, waiting, slots, and what is taken at most.
+/// Returns the running calls, queued calls, slots and limit.
 fn counts(load: LoadReport) -> [u32; 4] {
     [load.running, load.queued, load.slots, load.limit]
 }
 
 #[test]
 fn sessions_fill_first_then_the_queue_then_nobody() {
-    let (queue, model_queue) = floor(2, 1);
+    let (queue, model_queue) = queues(2, 1);
     let mut held: Vec<_> = (0..3).map(|_| admit(&queue, &model_queue, LONG).unwrap()).collect();
     assert_eq!(counts(queue.load())[..3], [2, 1, 2]);
     assert!(matches!(admit(&queue, &model_queue, LONG), Err(Rejection::Full { .. })));
@@ -66,10 +66,10 @@ fn sessions_fill_first_then_the_queue_then_nobody() {
 
 #[test]
 fn who_takes_the_session_of_a_call_on_its_way_runs_and_the_other_one_waits() {
-    let (queue, model_queue) = floor(2, 8);
+    let (queue, model_queue) = queues(2, 8);
     let mut held: Vec<_> = (0..4).map(|_| admit(&queue, &model_queue, LONG).unwrap()).collect();
     begin([&mut held[0]]);
-    // The third has an earlier deadline, and comes to the second session before the second call does.
+    // The third has an earlier deadline, and reaches the second session before the second call does.
     begin([&mut held[2]]);
     assert_eq!(counts(queue.load())[..2], [2, 2], "there are two sessions");
     assert!(
@@ -86,7 +86,7 @@ fn who_takes_the_session_of_a_call_on_its_way_runs_and_the_other_one_waits() {
 
 #[test]
 fn the_queue_is_the_whole_nodes() {
-    let (queue, weld) = floor(1, 1);
+    let (queue, weld) = queues(1, 1);
     let press = model_queue(1);
     let _held = [&weld, &weld, &press].map(|model_queue| admit(&queue, model_queue, LONG).unwrap());
     assert!(matches!(admit(&queue, &press, LONG), Err(Rejection::Full { .. })));
@@ -94,7 +94,7 @@ fn the_queue_is_the_whole_nodes() {
 
 #[test]
 fn a_model_has_its_own_bound_and_the_others_go_on() {
-    let (queue, weld) = floor(1, 9);
+    let (queue, weld) = queues(1, 9);
     let press = Arc::new(ModelQueue::new(1, 1, BatchRules::default()));
     let _held =
         [&press, &press, &weld, &weld, &weld].map(|model_queue| admit(&queue, model_queue, LONG).unwrap());
@@ -105,7 +105,7 @@ fn a_model_has_its_own_bound_and_the_others_go_on() {
 
 #[test]
 fn who_would_wait_too_long_is_told_how_long() {
-    let (queue, model_queue) = floor(1, 9);
+    let (queue, model_queue) = queues(1, 9);
     model_queue.record_run(ms(100));
     let _running = admit(&queue, &model_queue, within(ms(50))).expect("an idle session tries every call");
     let _waiting = admit(&queue, &model_queue, within(ms(250))).unwrap();
@@ -131,7 +131,7 @@ fn calls_that_run_together_wait_shorter_and_take_one_session() {
     );
     drop(_waiting);
 
-    // Both were given a session, and one took them both: the other is free.
+    // Both calls reserved a session, but run as one batch, which frees the other session.
     begin(&mut running);
     let mut third = admit(&queue, &model_queue, within(ms(1))).expect("an idle session");
     begin([&mut third]);
@@ -220,7 +220,7 @@ fn the_mean_follows_the_runs() {
 
 #[test]
 fn a_call_takes_its_part_of_the_run_that_answers_it() {
-    let (queue, model_queue) = floor(2, 9);
+    let (queue, model_queue) = queues(2, 9);
     assert_eq!(queue.load().call_us, 0, "nothing has run");
     let permit = admit(&queue, &model_queue, LONG).unwrap();
     permit.record_run(ms(80), 8);
@@ -250,7 +250,7 @@ fn batch_rules(max_size: u64, levels: u8) -> BatchRules {
     BatchRules { max_size, levels, default_priority: levels, ..BatchRules::default() }
 }
 
-/// Whose place a call would have.
+/// Returns for each filter whether it would shed `permit`.
 fn yields(permit: &Permit, shed_filters: impl Iterator<Item = ShedFilter>) -> Vec<bool> {
     shed_filters.map(|filter| permit.shed_rank(&filter).is_some()).collect()
 }
@@ -281,7 +281,7 @@ fn a_higher_priority_may_have_the_place_of_a_lower_one_and_of_no_other() {
 
 #[test]
 fn who_floods_the_queue_gives_places_to_who_has_none() {
-    let (queue, model_queue) = floor(1, 4);
+    let (queue, model_queue) = queues(1, 4);
     let of = |caller| AdmissionRequest { caller, ..LONG };
     let _running = admit(&queue, &model_queue, of(Caller::ONE)).unwrap();
     let mut flood: Vec<_> = (0..4).map(|_| admit(&queue, &model_queue, of(Caller::ONE)).unwrap()).collect();
@@ -316,7 +316,7 @@ fn a_limit_that_fell_refuses_and_never_an_idle_session() {
     let mut held: std::collections::VecDeque<_> =
         std::iter::from_fn(|| queue.admit(&model_queue, request, now).ok()).collect();
     assert_eq!(held.len(), 40, "as many as can be answered in time");
-    // One after the other is taken up, and the next one comes; they wait twice as long as they should.
+    // One call starts for each that arrives, after twice the target delay.
     drop(held.pop_front());
     for _ in 0..100 {
         now += ms(100);
@@ -350,7 +350,7 @@ fn an_overtaken_call_counts_as_queued() {
     assert!(queue.is_idle());
 }
 
-/// One thing that happens to the places that are held.
+/// An operation on the permits.
 #[derive(Clone, Debug)]
 enum Event {
     Arrives { priority: u8 },

@@ -1,7 +1,7 @@
-//! What follows from what lies in the repository and what is loaded: one step after another, until nothing is to be done.
+//! Plans the steps that reconcile the loaded versions with the repository.
 //!
-//! Pure. The loader asks for the next step of a model, takes it, and notes what came of it in [`KnownVersion`]; so a step that
-//! fails changes what comes after it, and no second plan has to be made for that.
+//! Pure. The loader gets a model's next step, executes it, and records the outcome in [`KnownVersion`]. A failed step
+//! thus changes the following ones without any replanning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,33 +11,33 @@ use lineside_node_repository::{
 };
 use lineside_wire::ModelVersion;
 
-/// What is known of a version; `S` is how its files were.
+/// The loader's state of a version. `S` identifies the state of its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownVersion<S> {
-    /// It is loaded, from these files.
+    /// The files that the version is loaded from.
     pub(crate) loaded: Option<S>,
-    /// These files did not load: they are not tried again until they change.
+    /// The files that failed to load. They are not retried until they change.
     pub(crate) failed: Option<S>,
-    /// It was unloaded on request when its files were these: it stays so until they change.
+    /// The files at an explicit unload. The version stays unloaded until they change.
     pub(crate) unloaded: Option<S>,
-    /// These files were worse than the version before: they do not serve until they change.
-    pub(crate) went_back: Option<S>,
-    /// It is to be loaded whatever the policy says: somebody asked for it by its number.
+    /// The files that were rolled back. They do not serve until they change.
+    pub(crate) rolled_back: Option<S>,
+    /// Whether the version was requested by number, which overrides the policy.
     pub(crate) pinned: bool,
-    /// Likewise, while a newer version proves itself beside it.
+    /// Whether the version is the stable side of a rollout, which overrides the policy.
     pub(crate) kept: bool,
-    /// A person or a call asked for it, and that was not done yet.
-    pub(crate) asked: bool,
-    /// The node served as many versions as it takes when this one was to be loaded. It is tried again at the next look.
-    pub(crate) crowded_out: bool,
+    /// Whether a load that an operator or a call requested is pending.
+    pub(crate) requested: bool,
+    /// Whether the load hit the node's version limit. It is retried at the next scan.
+    pub(crate) over_limit: bool,
 }
 
 impl<S> KnownVersion<S> {
-    /// Whether there is nothing to know: a version that is kept, and does not serve.
-    pub(crate) const fn is_nothing(&self) -> bool {
-        let Self { loaded, failed, unloaded, went_back, pinned, kept, asked, crowded_out } = self;
-        let has_files = loaded.is_some() || failed.is_some() || unloaded.is_some() || went_back.is_some();
-        !has_files && !*pinned && !*kept && !*asked && !*crowded_out
+    /// Returns whether there is no state, as for a version that is stored but does not serve.
+    pub(crate) const fn is_empty(&self) -> bool {
+        let Self { loaded, failed, unloaded, rolled_back, pinned, kept, requested, over_limit } = self;
+        let has_files = loaded.is_some() || failed.is_some() || unloaded.is_some() || rolled_back.is_some();
+        !has_files && !*pinned && !*kept && !*requested && !*over_limit
     }
 }
 
@@ -47,69 +47,70 @@ impl<S> Default for KnownVersion<S> {
             loaded: None,
             failed: None,
             unloaded: None,
-            went_back: None,
+            rolled_back: None,
             pinned: false,
             kept: false,
-            asked: false,
-            crowded_out: false,
+            requested: false,
+            over_limit: false,
         }
     }
 }
 
-/// What makes the loader load a version that is chosen.
+/// When the loader loads a version that the policy selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoadTrigger {
-    /// That it is there.
-    There,
-    /// That it takes the place of one that is loaded, or that somebody asks for it.
+    /// As soon as the version is in the repository.
+    Present,
+    /// When the version replaces a loaded one, or is requested.
     Used,
-    /// Only that somebody asks for it.
-    Asked,
+    /// Only when the version is requested.
+    Requested,
 }
 
-/// One model: what lies in the repository of it, and how it is looked after.
+/// The inputs to the plan for one model.
 #[derive(Clone, Debug)]
-pub(crate) struct Situation<'a, S> {
-    /// Its versions, and how their files are.
-    pub(crate) there: &'a BTreeMap<ModelVersion, S>,
-    /// Which serve; `None` when the settings cannot be read.
+pub(crate) struct Planner<'a, S> {
+    /// The versions in the repository, with the state of their files.
+    pub(crate) present: &'a BTreeMap<ModelVersion, S>,
+    /// The version policy; `None` if the settings cannot be read.
     pub(crate) policy: Option<&'a Versions>,
     pub(crate) known: &'a BTreeMap<ModelVersion, KnownVersion<S>>,
     /// The versions that steps of pipelines pin.
     pub(crate) step_pins: &'a [ModelVersion],
     /// The versions of a pipeline that failed because of their steps' models.
     pub(crate) unbound: Vec<ModelVersion>,
-    pub(crate) eager: LoadTrigger,
+    pub(crate) trigger: LoadTrigger,
 }
 
-/// What is to be done next.
+/// The loader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Load this version; when it is ready, it takes the place of those, in one change.
+    /// Load `version`. Once ready, it atomically replaces the versions in `retire`.
     Load { version: ModelVersion, retire: Vec<ModelVersion> },
-    /// These serve no longer.
+    /// Take these versions out of service.
     Retire(Vec<ModelVersion>),
 }
 
-impl<S: PartialEq> Situation<'_, S> {
-    /// The versions that are to serve.
+impl<S: PartialEq> Planner<'_, S> {
+    /// Returns the versions that should serve.
     pub(crate) fn chosen(&self) -> BTreeSet<ModelVersion> {
         let mut serve = self.chosen_without_pins();
         // Not above the model's own choice: gateways take the highest version for the default.
         let highest = serve.last().copied();
-        let pins = self.step_pins.iter().filter(|pin| Some(**pin) < highest && self.there.contains_key(*pin));
+        let pins =
+            self.step_pins.iter().filter(|pin| Some(**pin) < highest && self.present.contains_key(*pin));
         serve.extend(pins);
         serve
     }
 
-    /// The versions that serve only the requests and steps that name them, given those that did so until now.
+    /// Returns the versions that serve only requests and steps that name them. `before` is the previous result, and
     /// `outdated` are pinned versions whose successor is only on other nodes.
     pub(crate) fn pin_only(&self, before: &[ModelVersion], outdated: &[ModelVersion]) -> Vec<ModelVersion> {
         let own = self.chosen_without_pins();
         let is_loaded = |version: &ModelVersion| self.is(*version, |known| known.loaded.is_some());
-        let has_successor = self.eager == LoadTrigger::Used || own.iter().any(is_loaded);
+        let has_successor = self.trigger == LoadTrigger::Used || own.iter().any(is_loaded);
         let is_pin_only = |version: &ModelVersion| {
-            // One that is the default stays so until its successor can take over.
+            // The default version stays the default until its successor can take over.
             let is_default = is_loaded(version) && !before.contains(version);
             if own.contains(version) {
                 outdated.contains(version) && !is_default
@@ -123,49 +124,49 @@ impl<S: PartialEq> Situation<'_, S> {
     }
 
     fn chosen_without_pins(&self) -> BTreeSet<ModelVersion> {
-        let there = || self.there.keys().copied();
+        let present = || self.present.keys().copied();
         let is_loaded = |version: &ModelVersion| self.is(*version, |known| known.loaded.is_some());
         let mut serve = match self.policy {
             Some(policy) if falls_back(policy) => {
                 // An older pipeline may lack the very check that cannot run, so it is never loaded in its place.
                 let unbound = self.unbound.iter().copied().filter(|version| self.has_failed(*version)).max();
-                let newest = there().rev().take(candidates(policy));
+                let newest = present().rev().take(candidates(policy));
                 let newest = newest.filter(|version| unbound < Some(*version) || is_loaded(version));
                 chosen(&newest.filter(|version| !self.is_bad(*version)).collect(), policy)
             }
-            Some(policy) => chosen(&there().collect(), policy),
-            // What serves goes on; the newest is tried, and says what is wrong with the settings.
-            None => there().filter(is_loaded).chain(there().next_back()).collect(),
+            Some(policy) => chosen(&present().collect(), policy),
+            // Loaded versions keep serving. Loading the newest reports the error in the settings.
+            None => present().filter(is_loaded).chain(present().next_back()).collect(),
         };
-        serve.retain(|version| !self.went_back(*version));
-        serve.extend(there().filter(|version| self.is(*version, |known| known.pinned || known.kept)));
+        serve.retain(|version| !self.rolled_back(*version));
+        serve.extend(present().filter(|version| self.is(*version, |known| known.pinned || known.kept)));
         serve
     }
 
-    /// The versions that are to be loaded, as things are now.
+    /// Returns the versions that currently need loading.
     pub(crate) fn to_load(&self) -> Vec<ModelVersion> {
         let chosen = self.chosen();
         let (_, retire) = self.loaded(&chosen);
         chosen.into_iter().filter(|version| self.must_load(*version, &retire)).collect()
     }
 
-    /// What is to be done next; `None` when all is as it should be.
+    /// Returns the next step, or `None` if the model is in its desired state.
     pub(crate) fn next(&self) -> Option<Step> {
         let chosen = self.chosen();
         let (stay, retire) = self.loaded(&chosen);
         let to_load = self.to_load();
         let kept = to_load.iter().find(|version| self.is(**version, |known| known.kept));
         match to_load[..] {
-            // The last one takes the place of those that go: until then these serve.
+            // The retiring versions serve until the last load replaces them.
             [version] => Some(Step::Load { version, retire }),
-            // What another one is compared with comes before it.
+            // The stable version of a rollout loads before its canary.
             [.., version] => Some(Step::Load { version: *kept.unwrap_or(&version), retire: Vec::new() }),
             [] if retire.is_empty() => None,
             [] => {
-                // What should have come in their place does not load, or not yet: better an old version than none.
+                // If the replacement has failed or is not loaded yet, an old version is better than none.
                 let is_to_come = |version: &ModelVersion| {
                     !self.is(*version, |known| {
-                        known.unloaded.is_some() && known.unloaded.as_ref() == self.there.get(version)
+                        known.unloaded.is_some() && known.unloaded.as_ref() == self.present.get(version)
                     })
                 };
                 let own = self.chosen_without_pins();
@@ -176,7 +177,7 @@ impl<S: PartialEq> Situation<'_, S> {
         }
     }
 
-    /// What is loaded: of those that are chosen, and of the others.
+    /// Partitions the loaded versions into those in `chosen` and the rest.
     fn loaded(&self, chosen: &BTreeSet<ModelVersion>) -> (Vec<ModelVersion>, Vec<ModelVersion>) {
         let loaded = self.known.iter().filter(|(_, known)| known.loaded.is_some());
         loaded.map(|(version, _)| *version).partition(|version| chosen.contains(version))
@@ -186,45 +187,45 @@ impl<S: PartialEq> Situation<'_, S> {
         self.known.get(&version).is_some_and(holds)
     }
 
-    /// Whether nothing of it can serve, or should.
+    /// Returns whether `version` has failed or is rolled back.
     fn is_bad(&self, version: ModelVersion) -> bool {
-        self.has_failed(version) || self.went_back(version)
+        self.has_failed(version) || self.rolled_back(version)
     }
 
-    /// Whether it does not load and nothing of it serves.
+    /// Returns whether the current files of `version` failed to load, and no earlier load serves.
     fn has_failed(&self, version: ModelVersion) -> bool {
-        let now = self.there.get(&version);
-        self.is(version, |known| !known.asked && known.loaded.is_none() && known.failed.as_ref() == now)
+        let now = self.present.get(&version);
+        self.is(version, |known| !known.requested && known.loaded.is_none() && known.failed.as_ref() == now)
     }
 
-    /// Whether it was worse than the version before, and nobody wants it all the same. Where no older one can serve, it is
-    /// better than none.
-    fn went_back(&self, version: ModelVersion) -> bool {
-        let now = self.there.get(&version);
+    /// Returns whether `version` is rolled back and not explicitly requested. A rollback is ignored if no older version
+    /// can serve.
+    fn rolled_back(&self, version: ModelVersion) -> bool {
+        let now = self.present.get(&version);
         let was_worse = |known: &KnownVersion<S>| {
-            !known.asked && known.went_back.is_some() && known.went_back.as_ref() == now
+            !known.requested && known.rolled_back.is_some() && known.rolled_back.as_ref() == now
         };
         self.is(version, was_worse)
-            && self.there.keys().any(|older| *older < version && !self.has_failed(*older))
+            && self.present.keys().any(|older| *older < version && !self.has_failed(*older))
     }
 
     fn must_load(&self, version: ModelVersion, retire: &[ModelVersion]) -> bool {
-        let now = self.there.get(&version);
+        let now = self.present.get(&version);
         let Some(known) = self.known.get(&version) else {
-            return match self.eager {
-                LoadTrigger::There => true,
+            return match self.trigger {
+                LoadTrigger::Present => true,
                 LoadTrigger::Used => !retire.is_empty(),
-                LoadTrigger::Asked => false,
+                LoadTrigger::Requested => false,
             };
         };
-        let is_new = !self.went_back(version)
+        let is_new = !self.rolled_back(version)
             && [&known.loaded, &known.failed, &known.unloaded].iter().all(|then| then.as_ref() != now);
-        let is_due = match self.eager {
-            LoadTrigger::There => true,
+        let is_due = match self.trigger {
+            LoadTrigger::Present => true,
             LoadTrigger::Used => known.loaded.is_some() || !retire.is_empty(),
-            LoadTrigger::Asked => false,
+            LoadTrigger::Requested => false,
         };
-        !known.crowded_out && (known.asked || (is_new && is_due))
+        !known.over_limit && (known.requested || (is_new && is_due))
     }
 }
 
@@ -238,24 +239,24 @@ mod tests {
     const LATEST: Versions = Versions::Word(VersionsWord::Latest);
     const ALL: Versions = Versions::Word(VersionsWord::All);
 
-    /// A model's versions and a loader that does as the plan says. Files are numbers; odd ones do not load.
+    /// A model's versions and a loader that executes the plan. Files are numbers; odd ones do not load.
     struct Fixture {
-        there: BTreeMap<ModelVersion, u8>,
+        present: BTreeMap<ModelVersion, u8>,
         known: BTreeMap<ModelVersion, KnownVersion<u8>>,
         policy: Option<Versions>,
-        eager: LoadTrigger,
-        /// Steps that were taken, and whether some version served after each.
+        trigger: LoadTrigger,
+        /// Whether any version was serving after each step.
         served: Vec<bool>,
     }
 
     impl Fixture {
         fn with(versions: &[(u64, u8)], policy: Versions) -> Self {
-            let there = versions.iter().map(|(version, files)| (ModelVersion(*version), *files)).collect();
+            let present = versions.iter().map(|(version, files)| (ModelVersion(*version), *files)).collect();
             let mut fixture = Self {
-                there,
+                present,
                 known: BTreeMap::new(),
                 policy: Some(policy),
-                eager: LoadTrigger::There,
+                trigger: LoadTrigger::Present,
                 served: Vec::new(),
             };
             fixture.settle();
@@ -263,28 +264,28 @@ mod tests {
         }
 
         fn next(&self) -> Option<Step> {
-            let Self { there, known, policy, eager, .. } = self;
-            Situation {
-                there,
+            let Self { present, known, policy, trigger, .. } = self;
+            Planner {
+                present,
                 policy: policy.as_ref(),
                 known,
                 step_pins: &[],
                 unbound: Vec::new(),
-                eager: *eager,
+                trigger: *trigger,
             }
             .next()
         }
 
-        /// Takes steps until there is none; gives how many.
+        /// Executes steps until none is left, and returns their number.
         fn settle(&mut self) -> usize {
             self.served = vec![!self.loaded().is_empty()];
             for steps in 0..100 {
                 let Some(step) = self.next() else { return steps };
                 match step {
                     Step::Load { version, retire } => {
-                        let files = self.there[&version];
+                        let files = self.present[&version];
                         let known = self.known.entry(version).or_default();
-                        known.asked = false;
+                        known.requested = false;
                         if files.is_multiple_of(2) {
                             *known = KnownVersion {
                                 loaded: Some(files),
@@ -311,7 +312,7 @@ mod tests {
         }
 
         fn put(&mut self, version: u64, files: u8) {
-            self.there.insert(ModelVersion(version), files);
+            self.present.insert(ModelVersion(version), files);
         }
 
         fn loaded(&self) -> Vec<(u64, u8)> {
@@ -361,7 +362,7 @@ mod tests {
         fixture.policy = Some(LATEST);
         fixture.settle();
         assert_eq!(fixture.loaded(), [(2, 0)]);
-        fixture.there.clear();
+        fixture.present.clear();
         fixture.settle();
         assert!(fixture.loaded().is_empty());
     }
@@ -385,7 +386,7 @@ mod tests {
             (0, vec![]),
             "no older version comes up in its place"
         );
-        fixture.known(2).asked = true;
+        fixture.known(2).requested = true;
         fixture.settle();
         assert_eq!(fixture.loaded(), [(2, 0)]);
         *fixture.known(2) = KnownVersion { unloaded: Some(0), ..KnownVersion::default() };
@@ -397,9 +398,9 @@ mod tests {
     #[test]
     fn what_went_back_serves_where_no_older_version_can() {
         let mut fixture = Fixture::with(&[(1, 0), (2, 0)], LATEST);
-        fixture.known(2).went_back = Some(0);
+        fixture.known(2).rolled_back = Some(0);
         assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 0)]));
-        fixture.there.remove(&ModelVersion(1));
+        fixture.present.remove(&ModelVersion(1));
         assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]));
         fixture.put(1, 1);
         assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]), "the older one does not load");
@@ -411,27 +412,27 @@ mod tests {
     fn what_was_crowded_out_waits_for_the_next_look_and_takes_nothing_down() {
         let mut fixture = Fixture::with(&[(1, 0)], ALL);
         fixture.put(2, 0);
-        fixture.known(2).crowded_out = true;
+        fixture.known(2).over_limit = true;
         assert_eq!((fixture.settle(), fixture.loaded()), (0, vec![(1, 0)]));
-        fixture.known(2).crowded_out = false;
+        fixture.known(2).over_limit = false;
         assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 0), (2, 0)]));
     }
 
     #[test]
     fn on_demand_only_what_is_used_is_loaded() {
         let mut fixture = Fixture::with(&[], LATEST);
-        fixture.eager = LoadTrigger::Used;
+        fixture.trigger = LoadTrigger::Used;
         fixture.put(1, 0);
         assert_eq!(fixture.settle(), 0);
-        fixture.known(1).asked = true;
+        fixture.known(1).requested = true;
         fixture.settle();
         fixture.put(2, 0);
         fixture.settle();
         assert_eq!(fixture.loaded(), [(2, 0)], "a new version takes over where the old one is used");
-        fixture.eager = LoadTrigger::Asked;
+        fixture.trigger = LoadTrigger::Requested;
         fixture.put(2, 2);
         assert_eq!(fixture.settle(), 0);
-        fixture.known(1).asked = true;
+        fixture.known(1).requested = true;
         fixture.known(1).pinned = true;
         fixture.settle();
         assert_eq!(fixture.loaded(), [(1, 0), (2, 0)], "one that was asked for by its number");
@@ -440,10 +441,10 @@ mod tests {
     #[test]
     fn a_pinned_version_is_not_the_default_while_its_successor_is_on_other_nodes() {
         let (fixture, one) = (Fixture::with(&[(1, 0)], LATEST), [ModelVersion(1)]);
-        let (there, known, eager) = (&fixture.there, &fixture.known, fixture.eager);
+        let (present, known, trigger) = (&fixture.present, &fixture.known, fixture.trigger);
         let here =
-            Situation { there, policy: Some(&LATEST), known, step_pins: &one, unbound: Vec::new(), eager };
-        assert_eq!(Situation { known: &BTreeMap::new(), ..here.clone() }.pin_only(&[], &one), one);
+            Planner { present, policy: Some(&LATEST), known, step_pins: &one, unbound: Vec::new(), trigger };
+        assert_eq!(Planner { known: &BTreeMap::new(), ..here.clone() }.pin_only(&[], &one), one);
         assert_eq!(here.pin_only(&one, &one), one);
         assert_eq!(here.pin_only(&[], &one), [], "it was the default before");
         assert_eq!(here.pin_only(&one, &[]), []);
@@ -469,22 +470,22 @@ mod tests {
             changes in prop::collection::vec((repositories(), policies(), 0_usize..3), 1..6),
         ) {
             let mut fixture = Fixture::with(&[], ALL);
-            for (there, policy, eager) in changes {
+            for (present, policy, trigger) in changes {
                 let had = fixture.loaded();
-                let keeps = had.iter().any(|(version, _)| there.contains_key(&ModelVersion(*version)));
-                fixture.there = there;
+                let keeps = had.iter().any(|(version, _)| present.contains_key(&ModelVersion(*version)));
+                fixture.present = present;
                 fixture.policy = policy;
-                fixture.eager = [LoadTrigger::There, LoadTrigger::Used, LoadTrigger::Asked][eager];
+                fixture.trigger = [LoadTrigger::Present, LoadTrigger::Used, LoadTrigger::Requested][trigger];
                 fixture.settle();
                 prop_assert_eq!(fixture.next(), None);
-                // As long as something was to serve on, something served after every step.
-                let Fixture { there, known, policy, eager, .. } = &fixture;
-                let chosen = Situation { there, policy: policy.as_ref(), known, step_pins: &[], unbound: Vec::new(), eager: *eager }.chosen();
+                // If the model was meant to keep serving, some version served after every step.
+                let Fixture { present, known, policy, trigger, .. } = &fixture;
+                let chosen = Planner { present, policy: policy.as_ref(), known, step_pins: &[], unbound: Vec::new(), trigger: *trigger }.chosen();
                 let serves = chosen.iter().any(|version| fixture.known.get(version).is_some_and(|known| known.loaded.is_some()));
                 if !had.is_empty() && keeps && serves {
                     prop_assert!(fixture.served.iter().all(|serves| *serves), "{:?}", fixture.served);
                 }
-                // What is loaded is there and chosen, but for the old that stays where the new does not load.
+                // Every loaded version is selected, except an old one whose replacement does not load.
                 for (version, files) in fixture.loaded() {
                     prop_assert!(files.is_multiple_of(2));
                     let is_chosen = chosen.contains(&ModelVersion(version));

@@ -1,12 +1,12 @@
-//! Whether a new version is as good as the one before. Pure.
+//! Decides whether a new version is as good as the previous one. Pure.
 //!
 //! ```text
-//!   waits for the others ─► step 1 ─► step 2 ─► ... ─► proved
-//!                             └─────────┴─ calls fail, end late or take longer with it alone, or the NOK share differs ─► back
+//!   wait for other nodes ─► step 1 ─► step 2 ─► ... ─► promote
+//!                             └─────────┴─ more failures, timeouts or latency, or another NOK share ─► roll back
 //! ```
 //!
-//! A call that fails with the new version is run again with the old one: only what the old one answers counts against the new
-//! one, so that neither a broken part before the camera nor a caller's mistake sends a good version back.
+//! A call that fails on the new version is retried on the old one, and counts as a failure only if it succeeds there.
+//! So neither a broken part in front of the camera nor a caller's mistake rolls back a good version.
 
 use std::time::Duration;
 
@@ -15,45 +15,46 @@ use tokio::time::Instant;
 
 use super::nok_share::{Comparison, VerdictCounts};
 
-/// Failures below which nothing is decided, and of how many calls they have to be one: a model that serves for years has its
-/// share of bad moments.
+/// A rollback needs this many failures, and at least one per [`CALLS_PER_FAILURE`] calls: even a model that serves for
+/// years fails occasionally.
 const FAILURES_MIN: u64 = 3;
 const CALLS_PER_FAILURE: u64 = 100;
 
-/// How many calls more than with the old version may end late or without their callers: this part of them, and some by chance.
+/// The tolerated excess of timed-out or cancelled calls over the old version: this fraction of the calls, plus
+/// [`LOST_MIN`] for chance.
 const LOST_MORE: f64 = 0.05;
 const LOST_MIN: f64 = 6.0;
 
-/// Answers of both versions before their times are compared, and how many times as long a call may take with the new one, with
-/// a few milliseconds for a thread that wakes late.
+/// Samples that each version needs before run times are compared. The new version may take [`SLOWER_MAX`] times as
+/// long, plus [`SLACK`] for scheduling delays.
 const TIMES_MIN: usize = 20;
 const SLOWER_MAX: u32 = 2;
 const SLACK: Duration = Duration::from_millis(10);
 
-/// Latest times that are kept of each version.
+/// The number of recent run times that are kept per version.
 const TIMES_KEPT: usize = 64;
 
-/// Answers of the new version that each step needs: time alone proves nothing on a line that stands still.
-const ANSWERS_MIN: u64 = 5;
+/// Responses of the new version that each step needs: time alone proves nothing on an idle line.
+const SUCCESSES_MIN: u64 = 5;
 
-/// Longest wait for the others to load the new version: one may have no room for it.
-const EVERYWHERE_WITHIN: Duration = Duration::from_secs(10 * 60);
+/// How long to wait for the other nodes to load the new version. One of them may lack the capacity.
+const PEER_LOAD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The fraction of the golden ratio, in units of 2^-64.
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Which version answers a call.
+/// Which version serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// The old one.
+    /// The old version.
     Stable,
-    /// The new one.
+    /// The new version.
     Candidate,
-    /// The old one, while the new one gets a copy.
+    /// The old version, with a shadow copy to the new one.
     Both,
 }
 
-/// Which of the two versions.
+/// One of the two versions of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Stable,
@@ -65,22 +66,22 @@ pub(crate) enum Side {
 pub(crate) enum Decision {
     /// The new version takes over.
     Promote,
-    /// The old one serves again, and why.
+    /// The old version serves again, for the given reason.
     RollBack(String),
 }
 
-/// What one version has done.
+/// The statistics of one version.
 #[derive(Debug, Default)]
 struct Record {
-    answered: u64,
-    /// Calls whose time ran out, or whose caller went away, while they ran.
+    succeeded: u64,
+    /// Calls that timed out or were cancelled while they ran.
     lost: u64,
     times: Vec<Duration>,
 }
 
 impl Record {
     fn total(&self) -> u64 {
-        self.answered + self.lost
+        self.succeeded + self.lost
     }
 
     fn median(&self) -> Option<Duration> {
@@ -94,25 +95,25 @@ impl Record {
 pub(crate) struct Rollout {
     steps: Vec<RolloutStep>,
     begun: Instant,
-    /// The step that it is at and when that began; `None` while the others load the version.
+    /// The current step's index and start time; `None` while other nodes load the version.
     at: Option<(usize, Instant)>,
-    /// Members that have yet to load it; `None` while that is not known.
+    /// Members that have yet to load the version; `None` while unknown.
     lacking: Option<Vec<String>>,
-    /// Counts the calls, to give each version its share of any few of them.
+    /// Counts routed calls, so that each version gets its share even of a short series.
     calls: u64,
     stable: Record,
     candidate: Record,
-    /// Answers of the new version when the step began.
-    answered_before: u64,
-    /// Calls that only the old version answered, and what the new one said to the last.
+    /// The new version's response count at the start of the step.
+    succeeded_before: u64,
+    /// Calls that succeeded only on the old version. `fault` is the new version's last error.
     failures: u64,
     fault: String,
-    /// The verdicts of the present step, where the settings limit their difference.
+    /// The verdicts of the current step, if the settings limit their difference.
     nok: Option<Comparison>,
 }
 
 impl Rollout {
-    /// Of a version that was loaded just now. `lacking` as in [`Self::heard`].
+    /// Creates the rollout of a newly loaded version. `lacking` is as in [`Self::set_lacking`].
     pub(crate) fn new(steps: &RolloutSteps, lacking: Option<Vec<String>>, now: Instant) -> Self {
         Self {
             steps: steps.as_slice().to_vec(),
@@ -122,7 +123,7 @@ impl Rollout {
             calls: 0,
             stable: Record::default(),
             candidate: Record::default(),
-            answered_before: 0,
+            succeeded_before: 0,
             failures: 0,
             fault: String::new(),
             nok: None,
@@ -134,7 +135,7 @@ impl Rollout {
         Self { nok: limit.map(Comparison::new), ..self }
     }
 
-    /// What the new version gets now; `None` while it waits for the others.
+    /// Returns the current step, or `None` while waiting for other nodes.
     pub(crate) fn step(&self) -> Option<RolloutStep> {
         self.at.and_then(|(at, _)| self.steps.get(at)).copied()
     }
@@ -144,7 +145,7 @@ impl Rollout {
         match self.step().map(|step| step.share) {
             None => Route::Stable,
             Some(RolloutShare::Shadow) => Route::Both,
-            // Every second call could be that of one camera, or of one cavity of a mould. Multiples of the golden ratio have
+            // Every second call could be from one camera, or one cavity of a mould. Multiples of the golden ratio have
             // no period, and still spread evenly.
             Some(RolloutShare::Percent(percent)) if self.nok.is_some() => {
                 self.calls += 1;
@@ -161,23 +162,22 @@ impl Rollout {
         }
     }
 
-    /// A version has answered a call. Answers without a run took no time, which says nothing.
-    pub(crate) fn answered(&mut self, side: Side, took: Duration) {
+    /// Records a successful call. A zero run time means that nothing ran, and is not sampled.
+    pub(crate) fn record_success(&mut self, side: Side, took: Duration) {
         let record = self.of(side);
-        record.answered += 1;
+        record.succeeded += 1;
         if took.is_zero() {
             return;
         }
         if record.times.len() < TIMES_KEPT {
             record.times.push(took);
         } else {
-            let at = usize::try_from(record.answered % TIMES_KEPT as u64).unwrap_or_default();
+            let at = usize::try_from(record.succeeded % TIMES_KEPT as u64).unwrap_or_default();
             record.times[at] = took;
         }
     }
 
-    /// A version has given verdicts.
-    pub(crate) fn judged(&mut self, side: Side, counts: VerdictCounts) {
+    pub(crate) fn record_verdicts(&mut self, side: Side, counts: VerdictCounts) {
         match (&mut self.nok, side) {
             (Some(nok), Side::Stable) => nok.stable += counts,
             (Some(nok), Side::Candidate) => nok.candidate += counts,
@@ -185,24 +185,24 @@ impl Rollout {
         }
     }
 
-    /// The comparison of this step. The last one may give the old version nothing to compare.
+    /// Returns the current step's comparison, unless the step leaves the old version no calls, as the last one may.
     fn comparison(&self) -> Option<&Comparison> {
         self.nok.as_ref().filter(|_| self.step().is_some_and(|step| step.share.has_both()))
     }
 
-    /// A call ended without an answer while a version worked on it.
+    /// Records a call that timed out or was cancelled on one version.
     pub(crate) fn lost(&mut self, side: Side) {
         self.of(side).lost += 1;
     }
 
-    /// The new version failed at a call that the old one answered.
+    /// Records that the new version failed a call that succeeded on the old one.
     pub(crate) fn failed(&mut self, fault: &str) {
         self.failures += 1;
         fault.clone_into(&mut self.fault);
     }
 
-    /// Which members have yet to load the new version.
-    pub(crate) fn heard(&mut self, lacking: Vec<String>) {
+    /// Sets the members that have yet to load the new version.
+    pub(crate) fn set_lacking(&mut self, lacking: Vec<String>) {
         self.lacking = Some(lacking);
     }
 
@@ -213,12 +213,12 @@ impl Rollout {
         }
     }
 
-    /// Calls that the new version has taken, and those at which it alone failed.
+    /// Returns the new version's total calls, and how many of them failed only there.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.candidate.total() + self.failures, self.failures)
     }
 
-    /// What is waited for, for a person.
+    /// Describes what the rollout is waiting for.
     pub(crate) fn waits_for(&self, now: Instant) -> Option<String> {
         let Some((_, begun)) = self.at else {
             return Some(match self.lacking.as_deref() {
@@ -229,23 +229,24 @@ impl Rollout {
         if let Some(reason) = self.comparison().and_then(Comparison::waits_for) {
             return Some(reason);
         }
-        let answered = self.candidate.answered - self.answered_before;
+        let succeeded = self.candidate.succeeded - self.succeeded_before;
         let time = self.step().map_or(Duration::ZERO, |step| step.time);
-        let is_over = begun + time <= now && answered < ANSWERS_MIN;
-        is_over.then(|| format!("{answered} of the {ANSWERS_MIN} calls that each step needs have completed"))
+        let is_over = begun + time <= now && succeeded < SUCCESSES_MIN;
+        is_over
+            .then(|| format!("{succeeded} of the {SUCCESSES_MIN} calls that each step needs have completed"))
     }
 
-    /// How long the step still takes, at least.
+    /// Returns the minimum remaining time of the step.
     pub(crate) fn left(&self, now: Instant) -> Duration {
         let end = self.at.zip(self.step()).map(|((_, begun), step)| begun + step.time);
         end.map_or(Duration::ZERO, |end| end.saturating_duration_since(now))
     }
 
-    /// Takes what is due: the next step, or the end.
-    pub(crate) fn look(&mut self, now: Instant) -> Option<Decision> {
+    /// Advances to the next step if it is due, and returns the decision once there is one.
+    pub(crate) fn poll(&mut self, now: Instant) -> Option<Decision> {
         let Some((at, begun)) = self.at else {
             let is_everywhere = self.lacking.as_ref().is_some_and(Vec::is_empty);
-            if is_everywhere || self.begun + EVERYWHERE_WITHIN <= now {
+            if is_everywhere || self.begun + PEER_LOAD_TIMEOUT <= now {
                 self.enter(0, now);
             }
             return None;
@@ -254,7 +255,7 @@ impl Rollout {
             return Some(Decision::RollBack(reason));
         }
         let is_over = self.steps.get(at).is_none_or(|step| begun + step.time <= now);
-        if !is_over || self.candidate.answered < self.answered_before + ANSWERS_MIN {
+        if !is_over || self.candidate.succeeded < self.succeeded_before + SUCCESSES_MIN {
             return None;
         }
         if self.comparison().is_some_and(|nok| !nok.is_within_limit()) {
@@ -264,17 +265,17 @@ impl Rollout {
         (self.steps.len() <= at + 1).then_some(Decision::Promote)
     }
 
-    /// Begins a step. Each brings another load, and only times under the same one can be compared.
+    /// Begins a step. Each step changes the load, and run times are comparable only under equal load.
     fn enter(&mut self, at: usize, now: Instant) {
         self.at = Some((at, now));
-        self.answered_before = self.candidate.answered;
+        self.succeeded_before = self.candidate.succeeded;
         self.stable.times.clear();
         self.candidate.times.clear();
         // With another split, a bad lot would weigh more for one version than for the other.
         self.nok = self.nok.as_ref().map(|nok| Comparison::new(nok.limit));
     }
 
-    /// In what the new version is worse than the old one.
+    /// Returns how the new version is worse than the old one, if it is.
     fn is_worse(&self) -> Option<String> {
         let (calls, failures) = self.counts();
         if failures >= FAILURES_MIN && calls <= failures.saturating_mul(CALLS_PER_FAILURE) {
@@ -284,7 +285,7 @@ impl Rollout {
             ));
         }
         let Record { lost, .. } = self.candidate;
-        // As many as with the old version of as many calls, and three standard deviations, for callers go away as they like.
+        // Allow the old version's rate plus three standard deviations, since callers cancel at random.
         let usual = self.stable.lost as f64 / self.stable.total().max(1) as f64 * calls as f64;
         let most = usual + 3.0 * usual.sqrt() + LOST_MORE * calls as f64 + LOST_MIN;
         if most < lost as f64 {
@@ -314,25 +315,25 @@ mod tests {
 
     use super::*;
 
-    /// How a version does: one of so many calls fails, one of so many is lost, and a run takes so long, and up to as long again.
+    /// A simulated version: one in `fails` calls fails, one in `loses` is lost, and a run lasts `takes`.
     #[derive(Clone, Copy)]
-    struct Manner {
+    struct Behaviour {
         fails: u32,
         loses: u32,
         takes: Duration,
     }
 
-    const GOOD: Manner = Manner { fails: 0, loses: 0, takes: Duration::from_millis(20) };
+    const GOOD: Behaviour = Behaviour { fails: 0, loses: 0, takes: Duration::from_millis(20) };
 
-    /// Ten calls a second, until the rollout ends; gives how, after how long, and how many calls the new version had.
-    fn run(steps: &str, old: Manner, new: Manner, seed: u64) -> (Decision, Duration, u64) {
+    /// Simulates ten calls per second. Returns the decision, the elapsed time and the new version's call count.
+    fn run(steps: &str, old: Behaviour, new: Behaviour, seed: u64) -> (Decision, Duration, u64) {
         let mut rng = StdRng::seed_from_u64(seed);
         let begun = Instant::now();
         let steps = serde_json::from_value(steps.into()).unwrap();
         let mut rollout = Rollout::new(&steps, Some(Vec::new()), begun);
         for call in 0..1_000_000 {
             let now = begun + Duration::from_millis(call * 100);
-            if let Some(verdict) = rollout.look(now) {
+            if let Some(verdict) = rollout.poll(now) {
                 return (verdict, now - begun, rollout.counts().0);
             }
             let mut is_one_of = |count: u32| count > 0 && rng.random_range(0..count) == 0;
@@ -342,13 +343,13 @@ mod tests {
                 Route::Both => &[Side::Stable, Side::Candidate],
             };
             for side in sides {
-                let manner = if *side == Side::Stable { old } else { new };
-                if is_one_of(manner.loses) {
+                let behaviour = if *side == Side::Stable { old } else { new };
+                if is_one_of(behaviour.loses) {
                     rollout.lost(*side);
-                } else if is_one_of(manner.fails) {
+                } else if is_one_of(behaviour.fails) {
                     rollout.failed("a reason");
                 } else {
-                    rollout.answered(*side, manner.takes);
+                    rollout.record_success(*side, behaviour.takes);
                 }
             }
         }
@@ -360,9 +361,9 @@ mod tests {
     #[test]
     fn a_good_version_takes_over_step_by_step() {
         for seed in 0..50 {
-            // Callers that go away, and a runner that is faster, are no fault of either.
-            let old = Manner { loses: 100, ..GOOD };
-            let new = Manner { loses: 100, takes: GOOD.takes / 2, ..GOOD };
+            // Neither cancelled calls nor a faster new version count as a regression.
+            let old = Behaviour { loses: 100, ..GOOD };
+            let new = Behaviour { loses: 100, takes: GOOD.takes / 2, ..GOOD };
             let (verdict, took, _) = run(STEPS, old, new, seed);
             assert_eq!(verdict, Decision::Promote, "seed {seed}");
             assert!((Duration::from_secs(240)..Duration::from_secs(250)).contains(&took), "{took:?}");
@@ -371,23 +372,25 @@ mod tests {
 
     #[test]
     fn a_version_that_fails_hangs_or_is_slow_goes_back_within_its_share() {
-        for (new, told) in [
-            (Manner { fails: 1, ..GOOD }, "calls failed that succeed with the previous version: a reason"),
-            (Manner { fails: 10, ..GOOD }, "calls failed that"),
-            (Manner { loses: 1, ..GOOD }, "calls timed out"),
+        for (new, expected) in [
+            (Behaviour { fails: 1, ..GOOD }, "calls failed that succeed with the previous version: a reason"),
+            (Behaviour { fails: 10, ..GOOD }, "calls failed that"),
+            (Behaviour { loses: 1, ..GOOD }, "calls timed out"),
             (
-                Manner { takes: GOOD.takes * 3, ..GOOD },
+                Behaviour { takes: GOOD.takes * 3, ..GOOD },
                 "a run takes 60 ms, against 20 ms with the previous version",
             ),
         ] {
             for seed in 0..20 {
                 let (verdict, _, calls) = run("10%, 100%", GOOD, new, seed);
-                let Decision::RollBack(reason) = verdict else { panic!("{told}: it took over, seed {seed}") };
-                assert!(reason.contains(told), "{reason}");
-                assert!(calls < 150, "{told}: {calls}, seed {seed}");
+                let Decision::RollBack(reason) = verdict else {
+                    panic!("{expected}: it took over, seed {seed}")
+                };
+                assert!(reason.contains(expected), "{reason}");
+                assert!(calls < 150, "{expected}: {calls}, seed {seed}");
             }
         }
-        let (_, took, calls) = run("10%, 100%", GOOD, Manner { fails: 1, ..GOOD }, 1);
+        let (_, took, calls) = run("10%, 100%", GOOD, Behaviour { fails: 1, ..GOOD }, 1);
         assert!(calls == 3 && took < Duration::from_secs(5), "{calls} in {took:?}");
     }
 
@@ -396,10 +399,10 @@ mod tests {
         let now = Instant::now();
         let steps = serde_json::from_value("30%".into()).unwrap();
         let mut rollout = Rollout::new(&steps, Some(vec!["weld".to_owned()]), now);
-        assert_eq!((rollout.look(now), rollout.route()), (None, Route::Stable));
+        assert_eq!((rollout.poll(now), rollout.route()), (None, Route::Stable));
         assert_eq!(rollout.waits_for(now).unwrap(), "weld still has to load it");
-        rollout.heard(Vec::new());
-        rollout.look(now);
+        rollout.set_lacking(Vec::new());
+        rollout.poll(now);
         let mut to_candidate = || (0..10).filter(|_| rollout.route() == Route::Candidate).count();
         assert!((0..10).all(|_| to_candidate() == 3));
     }
@@ -409,14 +412,14 @@ mod tests {
         let now = Instant::now();
         let steps = serde_json::from_value("50% 1m, 100% 1m".into()).unwrap();
         let mut rollout = Rollout::new(&steps, Some(Vec::new()), now);
-        rollout.look(now);
+        rollout.poll(now);
         for side in [Side::Stable, Side::Candidate].repeat(TIMES_MIN) {
-            rollout.answered(side, GOOD.takes);
+            rollout.record_success(side, GOOD.takes);
         }
         let later = now + Duration::from_secs(60);
-        assert_eq!(rollout.look(later), None);
-        (0..TIMES_KEPT).for_each(|_| rollout.answered(Side::Candidate, GOOD.takes * 5));
-        assert_eq!(rollout.look(later + Duration::from_secs(60)), Some(Decision::Promote));
+        assert_eq!(rollout.poll(later), None);
+        (0..TIMES_KEPT).for_each(|_| rollout.record_success(Side::Candidate, GOOD.takes * 5));
+        assert_eq!(rollout.poll(later + Duration::from_secs(60)), Some(Decision::Promote));
     }
 
     #[test]
@@ -424,13 +427,13 @@ mod tests {
         let now = Instant::now();
         let steps = serde_json::from_value("100% 1s".into()).unwrap();
         let mut rollout = Rollout::new(&steps, None, now);
-        assert_eq!(rollout.look(now + Duration::from_secs(1)), None);
+        assert_eq!(rollout.poll(now + Duration::from_secs(1)), None);
         assert_eq!(rollout.step(), None, "nobody knows what the others have");
-        rollout.look(now + EVERYWHERE_WITHIN);
-        let later = now + 2 * EVERYWHERE_WITHIN;
-        assert_eq!(rollout.look(later), None);
+        rollout.poll(now + PEER_LOAD_TIMEOUT);
+        let later = now + 2 * PEER_LOAD_TIMEOUT;
+        assert_eq!(rollout.poll(later), None);
         assert!(rollout.waits_for(later).unwrap().starts_with("0 of the 5 calls"));
-        (0..ANSWERS_MIN).for_each(|_| rollout.answered(Side::Candidate, Duration::ZERO));
-        assert_eq!(rollout.look(later), Some(Decision::Promote));
+        (0..SUCCESSES_MIN).for_each(|_| rollout.record_success(Side::Candidate, Duration::ZERO));
+        assert_eq!(rollout.poll(later), Some(Decision::Promote));
     }
 }

@@ -1,20 +1,21 @@
 //! Compares the NOK shares of the two versions of a rollout. Pure.
 //!
-//! The new version goes back when the shares differ by more than the limit, and a G-test rules out chance. It goes on when
-//! the confidence interval of the difference lies within the limit. Anything in between needs more parts.
+//! The new version is rolled back when the shares differ by more than the limit, and a G-test rules out chance. It
+//! advances when the confidence interval of the difference lies within the limit. Anything in between needs more parts.
 
 use std::ops::AddAssign;
 
 use lineside_node_repository::settings::NokDifference;
 
-/// Verdicts of each version before a rollback, and before the next step.
+/// Minimum verdicts per version for a rollback. [`VERDICTS_MIN`] are needed to advance.
 const ROLLBACK_VERDICTS_MIN: u64 = 20;
 const VERDICTS_MIN: u64 = 100;
 
 /// The log-likelihood ratio that rules out chance, although it is tested after every part: 4.5 standard deviations.
 const EVIDENCE_MIN: f64 = 10.0;
 
-/// Standard deviations that the difference must stay below the limit: a version right at the limit passes one test in 40.
+/// Standard deviations that the difference must stay below the limit. A version right at the limit passes one test in
+/// 40.
 const Z: f64 = 2.0;
 
 /// The verdicts of one version.
@@ -57,7 +58,7 @@ impl Comparison {
             && (new - old).abs() + Z * (old_variance + new_variance).sqrt() <= self.limit.share()
     }
 
-    /// What the step still needs, for a person.
+    /// Describes what the step still needs.
     pub(super) fn waits_for(&self) -> Option<String> {
         if self.verdicts() < VERDICTS_MIN {
             let (new, old) = (self.candidate.all, self.stable.all);
@@ -118,18 +119,18 @@ mod tests {
         serde_json::from_value("5%".into()).unwrap()
     }
 
-    /// Ten parts a second through a rollout with a limit of 5 %. Returns its end, and the parts until then.
+    /// Ten parts a second through a rollout with a limit of 5 %. Returns the decision and the part count.
     fn run(steps: &str, mut is_nok: impl FnMut(Side, u64) -> bool) -> (Decision, u64) {
         let begun = Instant::now();
         let steps = serde_json::from_value(steps.into()).unwrap();
         let mut rollout = Rollout::new(&steps, Some(Vec::new()), begun).with_nok_limit(Some(limit()));
         for part in 0..1_000_000 {
-            if let Some(verdict) = rollout.look(begun + Duration::from_millis(part * 100)) {
+            if let Some(verdict) = rollout.poll(begun + Duration::from_millis(part * 100)) {
                 return (verdict, part);
             }
             let side = if rollout.route() == Route::Candidate { Side::Candidate } else { Side::Stable };
-            rollout.judged(side, VerdictCounts { all: 1, nok: is_nok(side, part).into() });
-            rollout.answered(side, Duration::ZERO);
+            rollout.record_verdicts(side, VerdictCounts { all: 1, nok: is_nok(side, part).into() });
+            rollout.record_success(side, Duration::ZERO);
         }
         panic!("it never ends: {rollout:?}");
     }

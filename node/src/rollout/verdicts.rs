@@ -5,11 +5,11 @@ use serde::Deserialize;
 
 use crate::rollout::nok_share::VerdictCounts;
 
-/// A version's words for pass and fail, of each task that has them.
+/// A version's pass and fail labels, for each task that has them.
 #[derive(Debug, Default)]
-pub(crate) struct VerdictWords(Vec<[String; 2]>);
+pub(crate) struct VerdictLabels(Vec<[String; 2]>);
 
-/// What is read of a prediction, or of one of its rows.
+/// The relevant fields of a prediction, or of one of its rows.
 #[derive(Deserialize)]
 struct Prediction {
     verdict: Option<String>,
@@ -18,7 +18,7 @@ struct Prediction {
     rows: Vec<Self>,
 }
 
-impl VerdictWords {
+impl VerdictLabels {
     pub(crate) fn of(info: &EngineInfo) -> Self {
         let outputs = info.tasks.iter().filter_map(|task| task.output.as_ref());
         Self(outputs.filter_map(|output| output.verdicts.clone().try_into().ok()).collect())
@@ -64,7 +64,7 @@ mod tests {
         let element = |json: &&str| [&(json.len() as u32).to_le_bytes()[..], json.as_bytes()].concat();
         let bytes: Vec<u8> = documents.iter().flat_map(element).collect();
         let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![5], bytes.into()).unwrap();
-        let words = VerdictWords(vec![["good".to_owned(), "bad".to_owned()]]);
+        let words = VerdictLabels(vec![["good".to_owned(), "bad".to_owned()]]);
         assert_eq!(words.count(&[tensor]), VerdictCounts { all: 4, nok: 2 });
     }
 }

@@ -1,7 +1,7 @@
-//! The sessions of one version that have nothing to do. They sleep at once, without spinning.
+//! The idle sessions of one version. They sleep at once, without spinning.
 //!
-//! No wake-up is lost: one that finds nobody asleep is kept for the next session that is about to sleep, which may have
-//! looked for work just before it came.
+//! No wake-up is lost: if no session is asleep, it is kept for the next one that is about to sleep, which may have
+//! checked for work just before.
 
 use std::{
     collections::VecDeque,
@@ -18,13 +18,13 @@ pub(super) struct IdleSessions(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The longest asleep first: sessions take turns, because each gives memory back only in a run.
+    /// A FIFO, so that sessions take turns: each releases memory only during a run.
     asleep: VecDeque<Thread>,
     missed: bool,
 }
 
 impl IdleSessions {
-    /// Has a session look for work after this call.
+    /// Ensures that a session checks for work after this call.
     pub(super) fn wake_one(&self) {
         let mut state = lock(&self.0);
         let Some(thread) = state.asleep.pop_front() else {
@@ -46,7 +46,7 @@ impl IdleSessions {
         state.asleep.push_back(thread);
         drop(state);
         timeout.map_or_else(thread::park, thread::park_timeout);
-        // Still listed where something else ended the sleep.
+        // The thread is still listed after a timeout or a spurious wake-up.
         lock(&self.0).asleep.retain(|thread| thread.id() != id);
     }
 }

@@ -1,4 +1,4 @@
-//! Sessions at a line, as threads.
+//! Tests of the scheduler, with threads as sessions.
 
 use std::{
     sync::{Arc, mpsc},
@@ -23,7 +23,7 @@ fn waiting(job: u32, sequence: Option<&str>) -> WaitingRequest<u32> {
     WaitingRequest { job, meta }
 }
 
-/// Threads that tell what they took; each goes on when it is told.
+/// Threads that report each batch they take, and then block until the test releases them.
 struct Sessions {
     scheduler: Arc<Scheduler<u32>>,
     took: mpsc::Receiver<(mpsc::SyncSender<()>, Vec<u32>)>,
@@ -33,15 +33,15 @@ struct Sessions {
 impl Sessions {
     fn at(scheduler: Scheduler<u32>, count: usize) -> Self {
         let scheduler = Arc::new(scheduler);
-        let (tell, took) = mpsc::sync_channel(64);
+        let (sender, took) = mpsc::sync_channel(64);
         let session = |_| {
             let scheduler = Arc::clone(&scheduler);
-            let tell = tell.clone();
+            let sender = sender.clone();
             thread::spawn(move || {
                 let (go, on) = mpsc::sync_channel(1);
                 while let Some(batch) = scheduler.next() {
                     let jobs = batch.into_iter().map(|waiting| waiting.job).collect();
-                    tell.send((go.clone(), jobs)).unwrap();
+                    sender.send((go.clone(), jobs)).unwrap();
                     on.recv().unwrap();
                 }
             })
@@ -87,7 +87,7 @@ fn with_a_delay_one_session_waits_for_others_and_a_full_run_does_not() {
     let (go, full) = sessions.next();
     push.try_send(waiting(3, None)).unwrap();
     assert_eq!(full, [0, 1, 2]);
-    // The end of the line ends the waiting.
+    // Closing the scheduler ends the batch delay.
     drop(push);
     let (also, rest) = sessions.next();
     assert_eq!(rest, [3]);
@@ -121,7 +121,7 @@ fn the_end_of_a_sequences_run_wakes_a_session_that_is_idle() {
     assert_eq!(second, [1]);
     go.send(()).unwrap();
     drop(push);
-    // The line is closed, and yet nothing is left behind.
+    // A closed scheduler still drains.
     sessions.scheduler.advance_sequence("a");
     let (go, third) = sessions.next();
     assert_eq!(third, [2]);
@@ -143,7 +143,7 @@ async fn a_session_that_waits_for_a_sequence_does_not_compute() {
     let next = move || own.next().unwrap()[0].job;
     let other = thread::Builder::new().name("line-waits".to_owned()).spawn(next).unwrap();
     until_idle("line-waits", 1).await;
-    // A channel that is closed is always ready: it must not be waited for.
+    // A closed channel is always ready, so waiting on it would spin.
     drop(push);
     until_idle("line-waits", 1).await;
     scheduler.advance_sequence("a");
@@ -156,14 +156,14 @@ fn what_nobody_wants_is_taken_out_wherever_it_is() {
     (0..6).for_each(|job| push.try_send(waiting(job, None)).unwrap());
     let jobs =
         |batch: Vec<WaitingRequest<u32>>| batch.into_iter().map(|waiting| waiting.job).collect::<Vec<_>>();
-    let swept = scheduler.take_out(|job, _| job % 2 == 1);
+    let swept = scheduler.remove_where(|job, _| job % 2 == 1);
     assert_eq!((jobs(swept.removed), swept.again, swept.next.is_some()), (vec![1, 3, 5], false, true));
     assert_eq!(jobs(scheduler.next().unwrap()), [0, 2]);
     push.try_send(waiting(7, None)).unwrap();
     let held = lock(&scheduler.batcher);
-    assert!(scheduler.take_out(|_, _| true).again, "a session that takes its batch is not waited for");
+    assert!(scheduler.remove_where(|_, _| true).again, "a session that takes its batch is not waited for");
     drop(held);
-    assert_eq!(jobs(scheduler.take_out(|_, _| true).removed), [4, 7]);
+    assert_eq!(jobs(scheduler.remove_where(|_, _| true).removed), [4, 7]);
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn no_call_waits_while_a_session_is_idle() {
         let count = round % 3 + 1;
         (0..count).for_each(|job| push.try_send(waiting(job, None)).unwrap());
         // A sweep moves calls out of the channel, and must not hide them from a session that is about to sleep.
-        assert!(sessions.scheduler.take_out(|_, _| false).removed.is_empty());
+        assert!(sessions.scheduler.remove_where(|_, _| false).removed.is_empty());
         let running: Vec<_> = (0..count).map(|_| sessions.next()).collect();
         running.into_iter().for_each(|(go, _)| go.send(()).unwrap());
     }
@@ -209,7 +209,7 @@ fn every_request_is_taken_once_whoever_comes_and_looks() {
         push.try_send(waiting(job, sequence.as_deref())).unwrap();
         if job % 7 == 0 {
             swept.extend(
-                scheduler.take_out(|job, _| job % 11 == 0).removed.into_iter().map(|waiting| waiting.job),
+                scheduler.remove_where(|job, _| job % 11 == 0).removed.into_iter().map(|waiting| waiting.job),
             );
         }
     }

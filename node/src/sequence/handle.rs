@@ -1,12 +1,12 @@
-//! A state as its caller keeps it: a text that names what it belongs to, and shows that it is whole.
+//! The encoding of a caller-held state: a string that identifies its model and carries a checksum.
 //!
 //! ```text
 //!   base64( "LSS" version(1) model(32) | per state: rank(1) dims(8 each) length(8) bytes | check(8) )
 //! ```
 //!
-//! All numbers are little-endian. `model` is a hash of the model's files and of what its settings say of the states, in
-//! their order, so that names and datatypes need not be there. `check` begins the SHA-256 of all before it: it finds
-//! damage, and is no signature. A caller who makes a state up gets what the model makes of it, as with any input.
+//! All numbers are little-endian. `model` is a hash of the model's files and its ordered state settings, so names and
+//! datatypes can be omitted. `check` is a prefix of the SHA-256 of everything before it. It detects corruption, but is
+//! not a signature: the model processes a forged state like any other input.
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -17,13 +17,13 @@ const MAGIC: [u8; 3] = *b"LSS";
 const VERSION: u8 = 1;
 const CHECK_BYTES: usize = 8;
 
-/// Seals and opens the states of one version.
+/// Encodes and decodes the states of one version.
 #[derive(Debug)]
 pub(super) struct Handles {
     model: [u8; 32],
 }
 
-/// Why a text is no state of this model.
+/// Why a string is not a valid state of this model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HandleError {
     #[error("is damaged, or not a state: send the string back unchanged")]
@@ -35,7 +35,7 @@ pub(super) enum HandleError {
 }
 
 impl Handles {
-    /// For the model with this hash, and these inputs and outputs for its states.
+    /// Creates the codec for the model with this hash and these state inputs and outputs.
     pub(super) fn new<'a>(sha256: &str, states: impl Iterator<Item = (&'a TensorSpec, usize)>) -> Self {
         let mut hash = Context::new(&SHA256);
         let mut add = |part: &[u8]| {
@@ -71,16 +71,16 @@ impl Handles {
         STANDARD.encode(bytes)
     }
 
-    /// The states in a text, named for these inputs.
+    /// Decodes the states in `text`, and names them after `inputs`.
     pub(super) fn open<'a>(
         &self,
         text: &[u8],
         inputs: impl Iterator<Item = &'a TensorSpec>,
     ) -> Result<Vec<Tensor>, HandleError> {
         let bytes = STANDARD.decode(text).map_err(|_| HandleError::Damaged)?;
-        let (body, told) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(HandleError::Damaged)?;
+        let (body, checksum) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(HandleError::Damaged)?;
         let mut rest = body.strip_prefix(&MAGIC).ok_or(HandleError::Damaged)?;
-        if check(body) != *told {
+        if check(body) != *checksum {
             return Err(HandleError::Damaged);
         }
         if take::<1>(&mut rest)? != [VERSION] {
@@ -154,7 +154,7 @@ mod tests {
         assert!(text.is_ascii(), "JSON carries it as it is");
         assert_eq!(ours.open(text.as_bytes(), inputs().iter()), Ok(sent));
         assert_eq!(theirs.open(text.as_bytes(), inputs().iter()), Err(HandleError::OtherModel));
-        // Other settings of the same file are another model, too.
+        // The same file with other settings also counts as another model.
         let other = Handles::new("ab12", inputs().iter().rev().zip(1..));
         assert_eq!(other.open(text.as_bytes(), inputs().iter()), Err(HandleError::OtherModel));
     }
@@ -187,7 +187,7 @@ mod tests {
         fn nothing_that_is_sent_makes_it_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..200), is_sealed: bool) {
             let ours = handles("ab12");
             if is_sealed {
-                // A sender can make the check right.
+                // A sender can compute a valid checksum.
                 bytes.splice(..0, [&MAGIC[..], &[VERSION], &ours.model].concat());
                 let check = check(&bytes);
                 bytes.extend_from_slice(&check);

@@ -1,4 +1,4 @@
-//! A request that runs, and the state that it runs on.
+//! A running request of a sequence, and its state.
 
 use std::sync::Arc;
 
@@ -8,15 +8,14 @@ use tokio::time::Instant;
 
 use super::{END, Feed, KeptSequence, STATE, STATES_BYTES_MAX, Sequences, fits};
 
-/// Bytes of a state that a caller keeps, with all that belongs to it. It travels with every request and every answer, and
-/// is opened on the network's thread, which takes some two milliseconds a megabyte. What is larger is for the node to
-/// keep.
+/// Maximum size of a caller-held state, including overhead. It travels with every request and response, and is decoded
+/// on the network thread at about two milliseconds per megabyte. The node must hold larger states.
 pub(super) const HANDLE_BYTES_MAX: u64 = 4 << 20;
 
-/// Bytes of a handle beside the states: its head, and dimensions and length of each.
+/// The overhead of a handle: its header, and the dimensions and length of each state.
 const HANDLE_HEAD_BYTES: u64 = 64 + 256 * 80;
 
-/// A request that runs, and the state that it runs on. Dropped before [`SequenceRun::keep`], the sequence stays as it was.
+/// A running request and its state. Dropping it before [`SequenceRun::commit`] leaves the sequence unchanged.
 #[derive(Debug)]
 pub(crate) struct SequenceRun<'a> {
     pub(super) sequences: &'a Sequences,
@@ -27,9 +26,9 @@ pub(crate) struct SequenceRun<'a> {
 }
 
 impl SequenceRun<'_> {
-    /// The request as the model takes it: with the state, and with the state's outputs behind those that are wanted.
-    pub(crate) fn around(&self, request: &Request) -> Option<Request> {
-        // A model with a state has no tasks: its settings are refused at load.
+    /// Returns `request` with the state inputs added, and the state outputs appended to the requested outputs.
+    pub(crate) fn with_state(&self, request: &Request) -> Option<Request> {
+        // A stateful model has no tasks: such settings are rejected at load.
         let Request::Tensors { fitting, classes, rows } = request else { return None };
         let mut given = fitting.inputs.iter();
         let inputs = self.sequences.inputs.iter().filter_map(|from| match from {
@@ -44,12 +43,11 @@ impl SequenceRun<'_> {
         Some(Request::Tensors { fitting: TensorRequest { inputs, wanted }, classes, rows: *rows })
     }
 
-    /// Keeps the state that came out, and gives what the caller is to get: the outputs without it, and with the state
-    /// for the caller where that is wanted.
+    /// Stores the new state, and returns the remaining outputs, plus the encoded state if the caller requested it.
     ///
     /// # Errors
-    /// The state cannot be kept; the model ran, and the sequence stays as it was.
-    pub(crate) fn keep(mut self, mut outputs: Vec<Tensor>, now: Instant) -> Result<Vec<Tensor>, Fault> {
+    /// The state cannot be stored. The model has run, but the sequence is unchanged.
+    pub(crate) fn commit(mut self, mut outputs: Vec<Tensor>, now: Instant) -> Result<Vec<Tensor>, Fault> {
         let kinds = &self.sequences.states;
         let states = outputs.split_off(outputs.len().saturating_sub(kinds.len()));
         for (kind, state) in kinds.iter().zip(&states) {
@@ -75,7 +73,7 @@ impl SequenceRun<'_> {
                 );
                 return Err(has_run(text));
             }
-            outputs.push(handed(&self.sequences.handles.seal(&states))?);
+            outputs.push(handle_tensor(&self.sequences.handles.seal(&states))?);
         }
         self.settle(states, bytes, now)?;
         Ok(outputs)
@@ -90,7 +88,7 @@ impl SequenceRun<'_> {
         if self.end {
             kept.sequences.remove(id);
             kept.bytes = others;
-            // What begins under its name from now on is another one's.
+            // The id may be reused for a new sequence, which `drop` must not touch.
             self.id = None;
             return Ok(());
         }
@@ -107,7 +105,7 @@ impl SequenceRun<'_> {
 }
 
 impl Drop for SequenceRun<'_> {
-    /// The next request may run. What was to begin and did not is forgotten.
+    /// Lets the next request run, and removes a sequence whose first request failed.
     fn drop(&mut self) {
         let Some(id) = &self.id else { return };
         let mut kept = self.sequences.kept();
@@ -119,8 +117,8 @@ impl Drop for SequenceRun<'_> {
     }
 }
 
-/// The state as the caller gets it.
-fn handed(handle: &str) -> Result<Tensor, Fault> {
+/// Wraps an encoded state in its output tensor.
+fn handle_tensor(handle: &str) -> Result<Tensor, Fault> {
     let bytes = bytes_tensor([handle.as_bytes()]);
     let tensor = bytes.and_then(|bytes| Tensor::new(STATE, Datatype::Bytes, vec![1], bytes.into()));
     tensor.map_err(|error| has_run(error.to_string()))

@@ -1,4 +1,4 @@
-//! One state of a model: the input that takes it, the output that gives the next, and what a sequence begins with.
+//! One state of a model: its input, the output with its next value, and its initial value.
 
 use bytes::Bytes;
 use lineside_node_repository::{
@@ -7,17 +7,16 @@ use lineside_node_repository::{
 };
 use lineside_wire::{Shape, Tensor, TensorSpec};
 
-/// Bytes of one sequence's first state. It is held once per version before any request came.
+/// Maximum size of an initial state, which each version allocates once at load.
 const FIRST_BYTES_MAX: u64 = 16 << 20;
 
 /// One state of the model.
 #[derive(Debug)]
 pub(super) struct StateTensor {
-    /// The input that takes it.
     pub(super) input: TensorSpec,
-    /// Index of the output that gives the next.
+    /// The index of the output with the next value.
     pub(super) output: usize,
-    /// What a sequence begins with.
+    /// The initial value.
     pub(super) first: Tensor,
 }
 
@@ -54,7 +53,7 @@ impl StateTensor {
         if !fits(input, &shape) {
             return Err(wrong(format!("the shape {dims:?} does not fit the input's {:?}", input.shape)));
         }
-        // An empty text is its length alone.
+        // An empty string is only its length prefix.
         let width = input.datatype.width().unwrap_or(4) as u64;
         let bytes = shape.elements().checked_mul(width).filter(|bytes| *bytes <= FIRST_BYTES_MAX);
         let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
@@ -69,7 +68,7 @@ impl StateTensor {
     }
 }
 
-/// Whether a tensor of this shape can be given to an input. One whose file says nothing takes any.
+/// Returns whether `input` accepts a tensor of `shape`. An input without a declared shape accepts any.
 pub(super) fn fits(input: &TensorSpec, shape: &Shape) -> bool {
     let dims = shape.dims();
     let same =
@@ -77,7 +76,7 @@ pub(super) fn fits(input: &TensorSpec, shape: &Shape) -> bool {
     input.shape.is_empty() || input.shape.len() == dims.len() && input.shape.iter().zip(dims).all(same)
 }
 
-/// Whether tensors of both shapes can be the same.
+/// Returns whether one tensor can match both shapes.
 fn can_be_same(a: &[i64], b: &[i64]) -> bool {
     let same = |(a, b): (&i64, &i64)| a == b || *a < 0 || *b < 0;
     a.is_empty() || b.is_empty() || a.len() == b.len() && a.iter().zip(b).all(same)

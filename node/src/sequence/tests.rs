@@ -1,4 +1,4 @@
-//! Stories of sequences, in a clock that only the tests move.
+//! Tests of sequences, with a virtual clock.
 
 use bytes::Bytes;
 use lineside_node_repository::settings::{self, Cache, Span, State};
@@ -13,21 +13,21 @@ fn spec(name: &str, shape: &[i64]) -> TensorSpec {
     TensorSpec { name: name.to_owned(), datatype: Datatype::Fp32, shape: shape.to_vec() }
 }
 
-/// A model that adds up what it is given: its state is behind the input `x` and before the output `y`.
 #[test]
 fn what_was_kept_before_a_node_was_out_of_work_is_not_gone_on_with() {
     let fixture = Fixture::new();
-    assert_eq!(fixture.sum(part("a").with(START), 2.0), 2.0);
-    assert_eq!(fixture.sum(part("b").with(START), 3.0), 3.0);
-    let running = fixture.begin(part("b")).unwrap();
+    assert_eq!(fixture.sum(with_id("a").with(START), 2.0), 2.0);
+    assert_eq!(fixture.sum(with_id("b").with(START), 3.0), 3.0);
+    let running = fixture.begin(with_id("b")).unwrap();
     fixture.sequences.forget();
-    assert_eq!(fixture.code(part("a")), FaultCode::SequenceLost);
+    assert_eq!(fixture.code(with_id("a")), FaultCode::SequenceLost);
     let outputs = fixture.run(running, 1.0).unwrap();
-    let code = fixture.code(part("b"));
+    let code = fixture.code(with_id("b"));
     assert_eq!((number(&outputs[0]), code), (4.0, FaultCode::SequenceLost), "it is answered and not kept");
-    assert_eq!(fixture.sum(part("a").with(START), 5.0), 5.0);
+    assert_eq!(fixture.sum(with_id("a").with(START), 5.0), 5.0);
 }
 
+/// An accumulator model. Its state is the last input and the first output.
 fn signature() -> Signature {
     Signature {
         inputs: vec![spec("x", &[-1]), spec("sum", &[1])],
@@ -60,23 +60,23 @@ struct Fixture {
     now: Instant,
 }
 
-/// One request in the making.
+/// A builder for a request.
 #[derive(Clone, Default)]
-struct Part {
+struct TestRequest {
     id: Option<&'static str>,
     flags: Vec<(&'static str, bool)>,
     brings: Option<Tensor>,
 }
 
-fn part(id: &'static str) -> Part {
-    Part { id: Some(id), ..Part::default() }
+fn with_id(id: &'static str) -> TestRequest {
+    TestRequest { id: Some(id), ..TestRequest::default() }
 }
 
-fn without_id() -> Part {
-    Part::default()
+fn without_id() -> TestRequest {
+    TestRequest::default()
 }
 
-impl Part {
+impl TestRequest {
     fn with(mut self, flag: &'static str) -> Self {
         self.flags.push((flag, true));
         self
@@ -102,9 +102,9 @@ impl Fixture {
         self.now += time;
     }
 
-    fn step(&self, part: Part) -> Result<Step, Fault> {
-        let context = CallContext { session: part.id.map(str::to_owned), ..CallContext::default() };
-        let flags = part.flags.into_iter().map(|(name, value)| (name.to_owned(), Parameter::Bool(value)));
+    fn step(&self, request: TestRequest) -> Result<Step, Fault> {
+        let context = CallContext { session: request.id.map(str::to_owned), ..CallContext::default() };
+        let flags = request.flags.into_iter().map(|(name, value)| (name.to_owned(), Parameter::Bool(value)));
         let params = InferParams {
             model: "counter".parse().unwrap(),
             version: None,
@@ -114,7 +114,7 @@ impl Fixture {
             task: None,
             classification: Default::default(),
         };
-        let mut given: Vec<_> = part.brings.into_iter().collect();
+        let mut given: Vec<_> = request.brings.into_iter().collect();
         given.push(numbers("x", &[0.0]));
         let step = self.sequences.step(&context, &params, &mut given, self.now);
         if step.is_ok() {
@@ -123,8 +123,8 @@ impl Fixture {
         step
     }
 
-    fn begin(&self, part: Part) -> Result<SequenceRun<'_>, Fault> {
-        self.sequences.begin(&self.step(part)?, self.now)
+    fn begin(&self, request: TestRequest) -> Result<SequenceRun<'_>, Fault> {
+        self.sequences.begin(&self.step(request)?, self.now)
     }
 
     /// Runs the model on a number.
@@ -132,7 +132,7 @@ impl Fixture {
         let fitting = TensorRequest { inputs: vec![numbers("x", &[x])], wanted: vec![0] };
         let request = Request::Tensors { fitting, classes: vec![None], rows: 1 };
         let Some(Request::Tensors { fitting: TensorRequest { inputs, wanted }, classes, rows: 1 }) =
-            begun.around(&request)
+            begun.with_state(&request)
         else {
             panic!("a request of tensors")
         };
@@ -140,25 +140,25 @@ impl Fixture {
         let [x, sum] = &inputs[..] else { panic!("{inputs:?}") };
         assert_eq!((&*x.name, &*sum.name), ("x", "sum"));
         let sum = number(x) + number(sum);
-        begun.keep(vec![numbers("y", &[sum]), numbers("sum_next", &[sum])], self.now)
+        begun.commit(vec![numbers("y", &[sum]), numbers("sum_next", &[sum])], self.now)
     }
 
-    /// Adds a number; gives the sum, and the state where it is wanted.
-    fn add(&self, part: Part, x: f32) -> Result<(f32, Option<Tensor>), Fault> {
-        let mut outputs = self.run(self.begin(part)?, x)?;
+    /// Adds a number. Returns the sum, and the state if requested.
+    fn add(&self, request: TestRequest, x: f32) -> Result<(f32, Option<Tensor>), Fault> {
+        let mut outputs = self.run(self.begin(request)?, x)?;
         let state = (outputs.len() == 2).then(|| outputs.pop().unwrap());
         assert_eq!((outputs.len(), &*outputs[0].name), (1, "y"));
         Ok((number(&outputs[0]), state))
     }
 
-    fn sum(&self, part: Part, x: f32) -> f32 {
-        let (sum, state) = self.add(part, x).unwrap();
+    fn sum(&self, request: TestRequest, x: f32) -> f32 {
+        let (sum, state) = self.add(request, x).unwrap();
         assert!(state.is_none(), "nobody asked for the state");
         sum
     }
 
-    fn code(&self, part: Part) -> FaultCode {
-        self.add(part, 1.0).unwrap_err().code
+    fn code(&self, request: TestRequest) -> FaultCode {
+        self.add(request, 1.0).unwrap_err().code
     }
 
     fn bytes(&self) -> u64 {
@@ -181,36 +181,36 @@ fn callers_see_a_model_without_its_state() {
 #[test]
 fn each_sequence_goes_on_where_it_was_and_ends_when_it_says_so() {
     let fixture = Fixture::new();
-    assert_eq!(fixture.sum(part("a").with(START), 1.0), 1.0);
-    assert_eq!(fixture.sum(part("b").with(START), 10.0), 10.0);
-    assert_eq!(fixture.sum(part("a"), 2.0), 3.0);
-    assert_eq!(fixture.sum(part("b"), 20.0), 30.0);
+    assert_eq!(fixture.sum(with_id("a").with(START), 1.0), 1.0);
+    assert_eq!(fixture.sum(with_id("b").with(START), 10.0), 10.0);
+    assert_eq!(fixture.sum(with_id("a"), 2.0), 3.0);
+    assert_eq!(fixture.sum(with_id("b"), 20.0), 30.0);
     assert_eq!((fixture.left(), fixture.bytes()), (2, 8));
-    assert_eq!(fixture.sum(part("a").with(END), 4.0), 7.0);
+    assert_eq!(fixture.sum(with_id("a").with(END), 4.0), 7.0);
     assert_eq!((fixture.left(), fixture.bytes()), (1, 4));
-    assert_eq!(fixture.code(part("a")), FaultCode::SequenceLost);
-    // As with Triton, a sequence that is there begins anew.
-    assert_eq!(fixture.sum(part("b").with(START), 5.0), 5.0);
+    assert_eq!(fixture.code(with_id("a")), FaultCode::SequenceLost);
+    // As in Triton, starting an existing sequence restarts it.
+    assert_eq!(fixture.sum(with_id("b").with(START), 5.0), 5.0);
     assert_eq!(fixture.bytes(), 4);
-    // A whole one in one request.
-    assert_eq!(fixture.sum(part("c").with(START).with(END), 5.0), 5.0);
+    // A whole sequence in one request.
+    assert_eq!(fixture.sum(with_id("c").with(START).with(END), 5.0), 5.0);
     assert_eq!(fixture.left(), 1);
 }
 
 #[test]
 fn what_never_began_or_was_idle_for_too_long_is_lost_in_words() {
     let mut fixture = Fixture::new();
-    let fault = fixture.add(part("a"), 1.0).unwrap_err();
+    let fault = fixture.add(with_id("a"), 1.0).unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::SequenceLost, Executed::No));
     assert!(fault.message.contains("\"a\"") && fault.message.contains("60s"), "{fault}");
     assert!(fault.message.ends_with("begin it again with sequence_start"), "{fault}");
 
-    fixture.sum(part("a").with(START), 1.0);
-    fixture.sum(part("b").with(START), 1.0);
+    fixture.sum(with_id("a").with(START), 1.0);
+    fixture.sum(with_id("b").with(START), 1.0);
     fixture.pass(IDLE);
-    assert_eq!(fixture.sum(part("a"), 1.0), 2.0, "just in time");
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 2.0, "just in time");
     fixture.pass(Duration::from_millis(1));
-    assert_eq!(fixture.code(part("b")), FaultCode::SequenceLost);
+    assert_eq!(fixture.code(with_id("b")), FaultCode::SequenceLost);
     assert_eq!((fixture.left(), fixture.bytes()), (1, 4));
     fixture.pass(IDLE);
     assert_eq!((fixture.left(), fixture.bytes()), (0, 0));
@@ -219,16 +219,16 @@ fn what_never_began_or_was_idle_for_too_long_is_lost_in_words() {
 #[test]
 fn a_sequence_does_not_become_idle_while_its_request_waits_or_runs() {
     let mut fixture = Fixture::new();
-    fixture.sum(part("a").with(START), 1.0);
+    fixture.sum(with_id("a").with(START), 1.0);
     fixture.pass(IDLE);
-    let waiting = fixture.step(part("a")).unwrap();
+    let waiting = fixture.step(with_id("a")).unwrap();
     fixture.pass(IDLE);
     assert_eq!(fixture.left(), 1);
     let running = fixture.sequences.begin(&waiting, fixture.now).unwrap();
     let late = fixture.now + IDLE * 5;
-    assert_eq!(fixture.sequences.expire(late), Some(late + LOOK_PAUSE));
+    assert_eq!(fixture.sequences.expire(late), Some(late + SWEEP_INTERVAL_MIN));
     fixture.run(running, 1.0).unwrap();
-    assert_eq!(fixture.sum(part("a"), 1.0), 3.0);
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 3.0);
 }
 
 #[test]
@@ -236,13 +236,13 @@ fn idle_sequences_are_looked_for_when_the_first_is_due_and_not_oftener() {
     let mut fixture = Fixture::new();
     let begun = fixture.now;
     assert_eq!(fixture.sequences.expire(begun), None, "nothing is there to be looked for");
-    fixture.sum(part("a").with(START), 1.0);
+    fixture.sum(with_id("a").with(START), 1.0);
     fixture.pass(Duration::from_secs(20));
-    fixture.sum(part("b").with(START), 1.0);
-    let due = begun + IDLE + LOOK_PAUSE;
+    fixture.sum(with_id("b").with(START), 1.0);
+    let due = begun + IDLE + SWEEP_INTERVAL_MIN;
     assert_eq!(
         fixture.sequences.expire(fixture.now),
-        Some(fixture.now + LOOK_PAUSE),
+        Some(fixture.now + SWEEP_INTERVAL_MIN),
         "a request has just looked"
     );
     fixture.pass(Duration::from_secs(1));
@@ -256,65 +256,66 @@ fn idle_sequences_are_looked_for_when_the_first_is_due_and_not_oftener() {
 #[test]
 fn a_run_that_fails_leaves_its_sequence_as_it_was() {
     let fixture = Fixture::new();
-    fixture.sum(part("a").with(START), 1.0);
-    drop(fixture.begin(part("a")).unwrap());
-    assert_eq!(fixture.sum(part("a"), 1.0), 2.0);
-    // Also one that was to begin anew, or to end.
-    drop(fixture.begin(part("a").with(START)).unwrap());
-    drop(fixture.begin(part("a").with(END)).unwrap());
-    assert_eq!(fixture.sum(part("a"), 1.0), 3.0);
-    // One that did not begin is not there.
-    drop(fixture.begin(part("b").with(START)).unwrap());
-    assert_eq!(fixture.code(part("b")), FaultCode::SequenceLost);
+    fixture.sum(with_id("a").with(START), 1.0);
+    drop(fixture.begin(with_id("a")).unwrap());
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 2.0);
+    // A failed restart or end has no effect either.
+    drop(fixture.begin(with_id("a").with(START)).unwrap());
+    drop(fixture.begin(with_id("a").with(END)).unwrap());
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 3.0);
+    // A failed start creates no sequence.
+    drop(fixture.begin(with_id("b").with(START)).unwrap());
+    assert_eq!(fixture.code(with_id("b")), FaultCode::SequenceLost);
     assert_eq!((fixture.left(), fixture.bytes()), (1, 4));
 }
 
 #[test]
 fn a_state_that_the_model_cannot_take_again_is_not_kept() {
     let fixture = Fixture::new();
-    fixture.sum(part("a").with(START), 1.0);
-    let begun = fixture.begin(part("a")).unwrap();
-    let fault = begun.keep(vec![numbers("y", &[1.0]), numbers("sum_next", &[1.0, 2.0])], fixture.now);
+    fixture.sum(with_id("a").with(START), 1.0);
+    let begun = fixture.begin(with_id("a")).unwrap();
+    let fault = begun.commit(vec![numbers("y", &[1.0]), numbers("sum_next", &[1.0, 2.0])], fixture.now);
     let fault = fault.unwrap_err();
     assert_eq!(fault.code, FaultCode::InferenceFailed);
     assert!(fault.message.contains("[2]") && fault.message.contains("\"sum\""), "{fault}");
-    assert_eq!(fixture.sum(part("a"), 1.0), 2.0);
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 2.0);
 }
 
 #[test]
 fn two_requests_of_a_sequence_never_run_on_one_state() {
     let fixture = Fixture::new();
-    let first = fixture.begin(part("a").with(START)).unwrap();
-    assert_eq!(fixture.code(part("a")), FaultCode::Busy);
-    assert_eq!(fixture.code(part("a").with(START)), FaultCode::Busy);
+    let first = fixture.begin(with_id("a").with(START)).unwrap();
+    assert_eq!(fixture.code(with_id("a")), FaultCode::Busy);
+    assert_eq!(fixture.code(with_id("a").with(START)), FaultCode::Busy);
     fixture.run(first, 1.0).unwrap();
-    assert_eq!(fixture.sum(part("a"), 1.0), 2.0);
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 2.0);
 }
 
 #[test]
 fn there_are_no_more_sequences_than_the_settings_say() {
     let mut fixture = Fixture::new();
     for id in ["a", "b", "c"] {
-        fixture.sum(part(id).with(START), 1.0);
+        fixture.sum(with_id(id).with(START), 1.0);
         fixture.pass(Duration::from_secs(10));
     }
-    let fault = fixture.add(part("d").with(START), 1.0).unwrap_err();
+    let fault = fixture.add(with_id("d").with(START), 1.0).unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::Busy, Executed::No));
     assert_eq!(fault.retry_after_ms, Some(30_000), "{fault}");
     assert!(fault.message.contains("3 sequences"), "{fault}");
-    // Who keeps its own state takes no place, and those that are there go on.
+    // A caller-held state does not count against the limit, and existing sequences continue.
     fixture.add(without_id().with(START).with(STATE), 1.0).unwrap();
-    fixture.sum(part("b"), 1.0);
+    fixture.sum(with_id("b"), 1.0);
     fixture.pass(Duration::from_secs(31));
-    fixture.sum(part("d").with(START), 1.0);
-    assert_eq!(fixture.code(part("a")), FaultCode::SequenceLost);
+    fixture.sum(with_id("d").with(START), 1.0);
+    assert_eq!(fixture.code(with_id("a")), FaultCode::SequenceLost);
 }
 
 #[test]
 fn a_request_without_a_sequence_is_told_both_ways() {
     let fixture = Fixture::new();
-    for part in [without_id(), without_id().with(START), without_id().with(END), without_id().with(STATE)] {
-        let fault = fixture.step(part).unwrap_err();
+    for request in [without_id(), without_id().with(START), without_id().with(END), without_id().with(STATE)]
+    {
+        let fault = fixture.step(request).unwrap_err();
         assert_eq!(fault.code, FaultCode::InvalidParams);
         for word in ["counter", "sequence_id", START, STATE] {
             assert!(fault.message.contains(word), "{word}: {fault}");
@@ -333,10 +334,10 @@ fn a_caller_that_keeps_the_state_goes_on_at_any_node() {
     assert_eq!((sum, other.left(), other.bytes()), (3.0, 0, 0));
     let next = next.unwrap();
     assert_eq!(next.shape.dims(), [1]);
-    // The same state again: nothing was remembered.
+    // A state can be reused, since the node stores nothing.
     assert_eq!(fixture.add(without_id().bringing(&next), 5.0).unwrap().0, 8.0);
     assert_eq!(fixture.add(without_id().bringing(&next), 6.0).unwrap().0, 9.0);
-    // The last one needs no further state.
+    // The last request gets no new state.
     assert_eq!(other.sum(without_id().with(END).bringing(&next), 7.0), 10.0);
 }
 
@@ -344,12 +345,12 @@ fn a_caller_that_keeps_the_state_goes_on_at_any_node() {
 fn a_node_can_go_on_with_a_state_that_was_taken_along() {
     let gone = Fixture::new();
     let fixture = Fixture::new();
-    let (_, state) = gone.add(part("a").with(START).with(STATE), 1.0).unwrap();
+    let (_, state) = gone.add(with_id("a").with(START).with(STATE), 1.0).unwrap();
     let state = state.unwrap();
-    assert_eq!(gone.sum(part("a"), 1.0), 2.0, "it is kept at the node, too");
-    assert_eq!(fixture.sum(part("a").with(START).bringing(&state), 5.0), 6.0);
-    assert_eq!(fixture.sum(part("a"), 1.0), 7.0);
-    let fault = fixture.step(part("a").bringing(&state)).unwrap_err();
+    assert_eq!(gone.sum(with_id("a"), 1.0), 2.0, "it is kept at the node, too");
+    assert_eq!(fixture.sum(with_id("a").with(START).bringing(&state), 5.0), 6.0);
+    assert_eq!(fixture.sum(with_id("a"), 1.0), 7.0);
+    let fault = fixture.step(with_id("a").bringing(&state)).unwrap_err();
     assert!(fault.message.contains("add sequence_start"), "{fault}");
 }
 
@@ -377,11 +378,11 @@ fn a_state_of_another_model_and_what_is_none_are_refused_in_words() {
 fn names_and_flags_that_cannot_be_meant_are_refused() {
     let fixture = Fixture::new();
     let long: &'static str = Box::leak("x".repeat(ID_BYTES_MAX + 1).into_boxed_str());
-    let fault = fixture.step(part(long).with(START)).unwrap_err();
+    let fault = fixture.step(with_id(long).with(START)).unwrap_err();
     assert!(fault.message.contains("257 bytes"), "{fault}");
-    fixture.step(part(&long[1..]).with(START)).unwrap();
-    // An empty name is none.
-    fixture.step(part("").with(START)).unwrap_err();
+    fixture.step(with_id(&long[1..]).with(START)).unwrap();
+    // An empty id counts as absent.
+    fixture.step(with_id("").with(START)).unwrap_err();
 }
 
 #[test]
@@ -395,26 +396,30 @@ fn all_states_together_are_bounded() {
     };
     let sequences = Sequences::new(&settings, &big, "ab12").unwrap().unwrap();
     let fixture = Fixture { sequences, now: Instant::now() };
-    // Memory that is not written to is none.
+    // Untouched zero pages use no memory.
     let large = Bytes::from(vec![0; 64 * MIB]);
     let state = Tensor::new("sum_next", Datatype::Fp32, vec![16 * MIB as u64], large).unwrap();
-    let keep = |id| fixture.begin(part(id).with(START)).unwrap().keep(vec![state.clone()], fixture.now);
-    fixture.sum(part("d").with(START), 1.0);
+    let commit =
+        |id| fixture.begin(with_id(id).with(START)).unwrap().commit(vec![state.clone()], fixture.now);
+    fixture.sum(with_id("d").with(START), 1.0);
     for id in ["a", "b", "c"] {
-        keep(id).unwrap();
+        commit(id).unwrap();
     }
-    let fault = keep("e").unwrap_err();
+    let fault = commit("e").unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::LimitExceeded, Executed::Yes));
-    assert_eq!(fixture.code(part("e")), FaultCode::SequenceLost, "it did not begin");
-    assert_eq!(fixture.sum(part("d").with(END), 1.0), 2.0);
-    keep("e").unwrap();
+    assert_eq!(fixture.code(with_id("e")), FaultCode::SequenceLost, "it did not begin");
+    assert_eq!(fixture.sum(with_id("d").with(END), 1.0), 2.0);
+    commit("e").unwrap();
     assert_eq!(fixture.bytes(), STATES_BYTES_MAX);
-    assert_eq!(fixture.code(part("f").with(START)), FaultCode::Busy);
-    fixture.begin(part("a").with(END)).unwrap().keep(vec![state.clone()], fixture.now).unwrap();
-    fixture.sum(part("f").with(START), 1.0);
-    // Too much to be carried about.
-    let fault =
-        fixture.begin(part("b").with(STATE)).unwrap().keep(vec![state.clone()], fixture.now).unwrap_err();
+    assert_eq!(fixture.code(with_id("f").with(START)), FaultCode::Busy);
+    fixture.begin(with_id("a").with(END)).unwrap().commit(vec![state.clone()], fixture.now).unwrap();
+    fixture.sum(with_id("f").with(START), 1.0);
+    // The state is too large for a caller to hold.
+    let fault = fixture
+        .begin(with_id("b").with(STATE))
+        .unwrap()
+        .commit(vec![state.clone()], fixture.now)
+        .unwrap_err();
     assert!(fault.message.contains("a caller can keep"), "{fault}");
 }
 
@@ -475,8 +480,8 @@ fn settings_that_do_not_fit_are_told_with_their_key() {
         ),
     ];
     for (change, words) in cases {
-        let told = wrong(change);
-        assert!(told.contains(words), "{told}");
+        let message = wrong(change);
+        assert!(message.contains(words), "{message}");
     }
     assert!(Sequences::new(&Settings::default(), &signature(), "").unwrap().is_none());
 }
@@ -491,27 +496,27 @@ fn a_state_that_a_caller_made_up_is_held_to_what_an_input_may_be() {
         let sequences = Sequences::new(&settings, &signature, "ab12").unwrap().unwrap();
         Fixture { sequences, now: Instant::now() }
     };
-    // Anybody can make the check of a handle right.
+    // Any caller can compute a handle's checksum.
     let bring = |fixture: &Fixture, datatype: Datatype, dims: &[u64], bytes: Vec<u8>| {
         let state = Tensor::new("sum", datatype, dims.to_vec(), bytes.into()).unwrap();
         let handle = bytes_tensor([fixture.sequences.handles.seal(&[state]).as_bytes()]).unwrap();
-        let brought = Tensor::new(STATE, Datatype::Bytes, vec![1], handle.into()).unwrap();
-        fixture.step(without_id().bringing(&brought)).map(drop).map_err(|fault| (fault.code, fault.message))
+        let supplied = Tensor::new(STATE, Datatype::Bytes, vec![1], handle.into()).unwrap();
+        fixture.step(without_id().bringing(&supplied)).map(drop).map_err(|fault| (fault.code, fault.message))
     };
     let max_shape = [("sum".to_owned(), vec![3])].into_iter().collect();
     let limits = settings::ModelLimits { max_shape, ..settings::ModelLimits::default() };
     let fixture = with(spec("sum", &[-1]), limits);
     assert_eq!(bring(&fixture, Datatype::Fp32, &[3], vec![0; 12]), Ok(()));
-    let (code, told) = bring(&fixture, Datatype::Fp32, &[4], vec![0; 16]).unwrap_err();
-    assert!(code == FaultCode::LimitExceeded && told.contains("[3] at most"), "{told}");
+    let (code, message) = bring(&fixture, Datatype::Fp32, &[4], vec![0; 16]).unwrap_err();
+    assert!(code == FaultCode::LimitExceeded && message.contains("[3] at most"), "{message}");
 
     let fixture = with(spec("sum", &[]), settings::ModelLimits::default());
-    let (code, told) = bring(&fixture, Datatype::Fp32, &[1 << 40, 0], vec![]).unwrap_err();
-    assert!(code == FaultCode::InvalidParams && told.contains("non-zero dimensions"), "{told}");
+    let (code, message) = bring(&fixture, Datatype::Fp32, &[1 << 40, 0], vec![]).unwrap_err();
+    assert!(code == FaultCode::InvalidParams && message.contains("non-zero dimensions"), "{message}");
 
     let texts = TensorSpec { datatype: Datatype::Bytes, ..spec("sum", &[-1]) };
     let fixture = with(texts, settings::ModelLimits::default());
     let bytes = bytes_tensor([&[0xff][..]]).unwrap();
-    let (code, told) = bring(&fixture, Datatype::Bytes, &[1], bytes).unwrap_err();
-    assert!(code == FaultCode::InvalidParams && told.contains("UTF-8"), "{told}");
+    let (code, message) = bring(&fixture, Datatype::Bytes, &[1], bytes).unwrap_err();
+    assert!(code == FaultCode::InvalidParams && message.contains("UTF-8"), "{message}");
 }

@@ -22,11 +22,11 @@ use tokio::time::{Instant, timeout};
 use crate::{model::Model, request::CALL_TIME_MAX, service::NodeState, statistics::now_ms};
 
 impl NodeState {
-    /// Writes a text.
+    /// Handles a `generate_text` call.
     pub(crate) fn generate(self: &Arc<Self>, call: Incoming) -> Served {
-        let params = self.takes_work().and_then(|()| decode_part::<GenerateParams>(&call.params));
+        let params = self.check_accepting().and_then(|()| decode_part::<GenerateParams>(&call.params));
         let begun = params.and_then(|params| {
-            // A text that was begun elsewhere goes on with the version that began it, whichever is the usual one here.
+            // A resumed generation continues on the version that started it, regardless of the default here.
             let begun = params.begun.as_deref().filter(|_| params.version.is_none());
             let same = begun.and_then(|begun| {
                 let mut all = self.loaded_models.serving().into_iter();
@@ -39,21 +39,21 @@ impl NodeState {
         match begun {
             Ok((model, generation)) => self.send(model, generation, call),
             Err(fault) => {
-                self.refuse(call.reply, &fault);
+                self.reject(call.reply, &fault);
                 Served::Done
             }
         }
     }
 
-    /// Sends a text to the peer that asked for it.
+    /// Streams a generation to its caller.
     fn send(self: &Arc<Self>, model: Arc<Model>, generation: Generation, call: Incoming) -> Served {
-        let text = Text {
+        let text = GenerationStream {
             node_state: Arc::downgrade(self),
             model,
             arrived: call.arrived,
             first: None,
-            // The time that a caller gives is that for the next token: nobody knows how many there will be.
-            patience: call
+            // The caller's timeout applies per token, since the number of tokens is unknown.
+            token_timeout: call
                 .deadline
                 .map_or(CALL_TIME_MAX, |deadline| deadline.saturating_duration_since(call.arrived)),
             _running: self.texts.take(1),
@@ -62,10 +62,10 @@ impl NodeState {
     }
 }
 
-/// Begins to write what a peer asks for.
+/// Starts the requested generation.
 ///
 /// # Errors
-/// Why not, for the peer.
+/// Returns the fault to send to the peer.
 fn begin(
     model: &Model,
     params: GenerateParams,
@@ -90,7 +90,7 @@ fn begin(
         stop: params.stop,
         sampling,
         logprobs: params.logprobs.map(usize::from),
-        // Ids are random, so half of one tells callers apart.
+        // Node ids are random, so half of one suffices to distinguish callers.
         caller: call.peer.node.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)),
         priority: call.context.priority,
         asked_at: params.asked_at,
@@ -105,7 +105,7 @@ fn begin(
     generator.generate_counted(request, load.clone())
 }
 
-/// The hash of all files that decide what a text becomes. Older releases know only the one without the salt, so they neither
+/// Hashes all files that determine the generated text. Older releases know only the unsalted hash, so they neither
 /// resume a generation that they would read differently, nor have theirs resumed as one.
 fn files(model: &Model, is_revised: bool) -> String {
     let beside = model.generator.as_ref().map_or("", |generator| &generator.info().files);
@@ -113,24 +113,24 @@ fn files(model: &Model, is_revised: bool) -> String {
     Sha256::of([&model.info.sha256, beside, salt].concat().as_bytes())
 }
 
-/// Whether a hash of [`files`] has the salt; `None` where it is not of this model.
+/// Returns whether a hash from [`files`] is salted, or `None` if it does not belong to this model.
 fn is_revised(model: &Model, hash: &str) -> Option<bool> {
     [false, true].into_iter().find(|is_revised| files(model, *is_revised) == hash)
 }
 
-/// A text on its way to its caller. Dropped where that leaves, and the text ends with it.
-struct Text {
-    /// Not held: a node that ends does not wait for who reads slowly.
+/// A generation that is being streamed. It is dropped when the caller disconnects, which ends the generation.
+struct GenerationStream {
+    /// Weak, so that a slow reader does not delay shutdown.
     node_state: Weak<NodeState>,
     model: Arc<Model>,
     arrived: Instant,
-    /// When the first token came.
+    /// When the first token arrived.
     first: Option<Instant>,
-    patience: Duration,
+    token_timeout: Duration,
     _running: SlotPermit,
 }
 
-/// Why a text does not come to its end.
+/// Why a generation ended early.
 enum Stop {
     Gone,
     Fault(Fault),
@@ -145,27 +145,27 @@ impl From<NotSent> for Stop {
     }
 }
 
-impl Text {
+impl GenerationStream {
     async fn send(mut self, generation: Generation, mut reply: Responder) {
         let outcome = self.send_all(generation, &mut reply).await;
         let counters = &self.model.counters;
-        let whole = self.arrived.elapsed();
+        let latency = self.arrived.elapsed();
         match outcome {
             Ok(()) => {
-                let first = self.first.map_or(whole, |first| first - self.arrived);
-                let run = Run { rows: 1, input: first, infer: whole - first, output: Duration::ZERO };
-                counters.answered(&[run], Duration::ZERO, whole, now_ms());
+                let first = self.first.map_or(latency, |first| first - self.arrived);
+                let run = Run { rows: 1, input: first, infer: latency - first, output: Duration::ZERO };
+                counters.record_success(&[run], Duration::ZERO, latency, now_ms());
                 reply.answer(&Empty {}, None, PayloadBuilder::new());
             }
             Err(Stop::Fault(fault)) => {
-                counters.failed(&fault, &[], whole, now_ms());
-                // It says that this node's own model failed: another one's may not.
+                counters.failed(&fault, &[], latency, now_ms());
+                // The report shows that the model failed on this node, so another node may succeed.
                 let report = self.node_state.upgrade().map(|node| node.report());
                 reply.fail(&fault, report.as_ref());
             }
             Err(Stop::Gone) => {
                 let fault = Fault::new(FaultCode::Cancelled, "the caller disconnected");
-                counters.failed(&fault, &[], whole, now_ms());
+                counters.failed(&fault, &[], latency, now_ms());
             }
         }
     }
@@ -175,30 +175,31 @@ impl Text {
         loop {
             let next = tokio::select! {
                 biased;
-                next = timeout(self.patience, generation.next()) => next,
+                next = timeout(self.token_timeout, generation.next()) => next,
                 // An empty item restarts the caller's timeout too.
                 () = keep_alive.notified(), if self.first.is_some() => {
-                    self.pass(&GeneratedItem::default(), reply).await?;
+                    self.send_item(&GeneratedItem::default(), reply).await?;
                     continue;
                 }
             };
             let Some(GeneratedToken { token, text, reasoning, logprobs, tool_calls, has_skipped_reasoning }) =
-                next.map_err(|_| self.late())?
+                next.map_err(|_| self.timed_out())?
             else {
                 break;
             };
             let blank = self.blank_item(generation.start(), has_skipped_reasoning);
             self.first.get_or_insert_with(Instant::now);
-            let told = logprobs.into_iter().flat_map(|told| [told.chosen].into_iter().chain(told.likeliest));
-            let told = told.map(|LikelyToken { token, text, bytes, logprob }| TokenLogprob {
+            let tokens =
+                logprobs.into_iter().flat_map(|tokens| [tokens.chosen].into_iter().chain(tokens.likeliest));
+            let tokens = tokens.map(|LikelyToken { token, text, bytes, logprob }| TokenLogprob {
                 token,
                 text,
                 bytes,
                 logprob,
             });
-            let logprobs = told.collect();
+            let logprobs = tokens.collect();
             let item = GeneratedItem { text, reasoning, token: Some(token), logprobs, tool_calls, ..blank };
-            self.pass(&item, reply).await?;
+            self.send_item(&item, reply).await?;
         }
         let blank = self.blank_item(generation.start(), false);
         let GenerationResult { text, reasoning, reasoning_tokens, tool_calls, reason, usage } =
@@ -213,12 +214,13 @@ impl Text {
         let reasoning_tokens = count(reasoning_tokens);
         let item = GeneratedItem { text, reasoning, reasoning_tokens, tool_calls, end: Some(end), ..blank };
         if self.node_state.upgrade().is_some_and(|node| node.texts.line().was_reserved_since(self.arrived)) {
-            return self.pass(&YieldedItem::new(&item), reply).await;
+            return self.send_item(&YieldedItem::new(&item), reply).await;
         }
-        self.pass(&item, reply).await
+        self.send_item(&item, reply).await
     }
 
-    /// An item without content. The first one tells what generates the text, and from which prompt.
+    /// Returns an item without content. The first one identifies the model's files and what was dropped from the
+    /// prompt.
     fn blank_item(&self, start: GenerationStart, has_skipped_reasoning: bool) -> GeneratedItem {
         if self.first.is_some() {
             return GeneratedItem::default();
@@ -227,21 +229,23 @@ impl Text {
         GeneratedItem { files: Some(files), dropped: start.dropped, ..GeneratedItem::default() }
     }
 
-    /// Hands an item over. One who does not read it keeps nothing for ever.
-    async fn pass<I: Serialize + Sync>(&self, item: &I, reply: &mut Responder) -> Result<(), Stop> {
-        let passed = timeout(self.patience, reply.item(item, PayloadBuilder::new())).await;
+    /// Sends an item with a timeout, so that a caller that stops reading cannot hold resources for ever.
+    async fn send_item<I: Serialize + Sync>(&self, item: &I, reply: &mut Responder) -> Result<(), Stop> {
+        let sent = timeout(self.token_timeout, reply.item(item, PayloadBuilder::new())).await;
         let unread =
             || Fault::new(FaultCode::Cancelled, "the generation was aborted: its caller does not read it");
-        Ok(passed.map_err(|_| Stop::Fault(unread()))??)
+        Ok(sent.map_err(|_| Stop::Fault(unread()))??)
     }
 
-    fn late(&self) -> Stop {
-        let patience = self.patience;
+    fn timed_out(&self) -> Stop {
+        let token_timeout = self.token_timeout;
         Stop::Fault(match self.first {
-            None => Fault::new(FaultCode::DeadlineExceeded, format!("no token came within {patience:?}")),
+            None => {
+                Fault::new(FaultCode::DeadlineExceeded, format!("no token came within {token_timeout:?}"))
+            }
             Some(_) => Fault::new(
                 FaultCode::DeadlineExceededRunning,
-                format!("the generation stalled: no further token came within {patience:?}"),
+                format!("the generation stalled: no further token came within {token_timeout:?}"),
             ),
         })
     }

@@ -25,28 +25,29 @@ use crate::{
     service::{ModelCall, NodeState},
 };
 
-/// Where the response goes, by way of the rollout.
+/// Records a response in the rollout, and forwards it to the caller.
 pub(crate) struct RolloutReply {
-    /// `None`: the call is a copy of one that the old version answers.
+    /// `None` for a shadow copy of a call that the old version serves.
     caller: Option<Reply>,
     cancelled: Cancelled,
     rollout: Arc<RunningRollout>,
-    part: Part,
-    /// What borrowed cores took off the run. Versions are compared on one core: of two that run at once, only one is wide.
+    attempt: Attempt,
+    /// The run time that borrowed cores saved. Versions are compared by single-core time, since only one of two
+    /// concurrent runs can be wide.
     saved: SavedTime,
 }
 
-/// Which version has the call.
-enum Part {
+/// Which version runs the call.
+enum Attempt {
     Stable,
-    /// With the call once more, for the old version should this one fail.
-    Candidate(Box<SameCall>),
-    /// The old one, after the new one had said this.
-    Second(Fault),
+    /// The new version, with a copy of the call to retry on the old version.
+    Candidate(Box<CallCopy>),
+    /// The old version, after the new one failed with this fault.
+    Fallback(Fault),
 }
 
-/// A call, but for where its response goes.
-struct SameCall {
+/// A copy of a call, without its reply channel.
+struct CallCopy {
     node_state: Weak<NodeState>,
     params: InferParams,
     caller: Caller,
@@ -56,7 +57,7 @@ struct SameCall {
     arrived: Instant,
 }
 
-impl SameCall {
+impl CallCopy {
     fn call(self, reply: RolloutReply) -> (InferParams, ModelCall) {
         let Self { params, caller, context, payload, deadline, arrived, .. } = self;
         let reply = Reply::Internal(Box::new(reply));
@@ -65,7 +66,7 @@ impl SameCall {
 }
 
 impl NodeState {
-    /// Hands a call to the version whose turn it is. `model` is the one that serves where none is named.
+    /// Routes a call to the stable or the canary version. `model` is the default version.
     pub(crate) fn infer_by_rollout(&self, model: &Model, params: InferParams, call: ModelCall) {
         let rollout = self.rollouts.running(&model.id.name);
         let Some(rollout) = rollout.filter(|_| params.version.is_none()) else {
@@ -75,17 +76,17 @@ impl NodeState {
         let Some(candidate) = candidate.filter(|candidate| candidate.id != model.id) else {
             return self.infer_with(model, params, call);
         };
-        let route = match rollout.verdict.get() {
+        let route = match rollout.decision.get() {
             Some(Decision::Promote) => return self.infer_with(&candidate, params, call),
             Some(Decision::RollBack(_)) => return self.infer_with(model, params, call),
-            // Whoever tries again has had bad luck enough.
+            // A retry has already failed once, so it avoids the canary.
             None if call.context.attempt > 0 => Route::Stable,
             None => rollout.lock().route(),
         };
         let ModelCall { caller, context, payload, deadline, arrived, reply } = call;
         let cancelled = reply.cancelled();
         let same = |params: &InferParams| {
-            Box::new(SameCall {
+            Box::new(CallCopy {
                 node_state: Weak::clone(&self.this),
                 params: params.clone(),
                 caller,
@@ -96,29 +97,29 @@ impl NodeState {
             })
         };
         let copy = (route == Route::Both).then(|| (same(&params), same(&params)));
-        let (model, part) = match route {
-            Route::Candidate => (&*candidate, Part::Candidate(same(&params))),
-            Route::Stable | Route::Both => (model, Part::Stable),
+        let (model, attempt) = match route {
+            Route::Candidate => (&*candidate, Attempt::Candidate(same(&params))),
+            Route::Stable | Route::Both => (model, Attempt::Stable),
         };
         let reply = RolloutReply {
             caller: Some(reply),
             cancelled,
             rollout: Arc::clone(&rollout),
-            part,
+            attempt,
             saved: SavedTime::default(),
         };
         let reply = Reply::Internal(Box::new(reply));
         self.infer_with(model, params, ModelCall { caller, context, payload, deadline, arrived, reply });
-        // A copy never makes a call wait.
+        // A shadow copy must never delay a call.
         if let Some((copy, again)) =
             copy.filter(|_| self.queue.has_idle_slot() && candidate.queue.has_idle_session())
         {
-            let part = Part::Candidate(again);
+            let attempt = Attempt::Candidate(again);
             let reply = RolloutReply {
                 caller: None,
                 cancelled: Cancelled::default(),
                 rollout,
-                part,
+                attempt,
                 saved: SavedTime::default(),
             };
             let (params, mut call) = copy.call(reply);
@@ -141,17 +142,17 @@ impl ReplySink for RolloutReply {
     fn answer(self: Box<Self>, result: InferResult, report: RunReport, payload: PayloadBuilder) {
         let took = Duration::from_micros(report.run_us);
         let outputs = || split_pieces(result.outputs.clone(), payload.clone()).unwrap_or_default();
-        match self.part {
-            Part::Stable => self.rollout.count_verdicts(Side::Stable, outputs),
-            Part::Candidate(_) => self.rollout.count_verdicts(Side::Candidate, outputs),
-            // These parts are no fair sample: the new version failed at each of them.
-            Part::Second(_) => {}
+        match self.attempt {
+            Attempt::Stable => self.rollout.count_verdicts(Side::Stable, outputs),
+            Attempt::Candidate(_) => self.rollout.count_verdicts(Side::Candidate, outputs),
+            // These parts are a biased sample: the new version failed on each of them.
+            Attempt::Fallback(_) => {}
         }
-        self.rollout.note(|rollout| match &self.part {
-            // What is uncertain counts for the new version, so that a good one is not rolled back.
-            Part::Stable => rollout.answered(Side::Stable, took + self.saved.at_most),
-            Part::Candidate(_) => rollout.answered(Side::Candidate, took + self.saved.estimate),
-            Part::Second(fault) => rollout.failed(&fault.message),
+        self.rollout.update(|rollout| match &self.attempt {
+            // Uncertainty favours the new version, so that a good one is not rolled back.
+            Attempt::Stable => rollout.record_success(Side::Stable, took + self.saved.at_most),
+            Attempt::Candidate(_) => rollout.record_success(Side::Candidate, took + self.saved.estimate),
+            Attempt::Fallback(fault) => rollout.failed(&fault.message),
         });
         if let Some(caller) = self.caller {
             caller.answer(result, report, payload);
@@ -160,20 +161,20 @@ impl ReplySink for RolloutReply {
 
     fn fail(self: Box<Self>, fault: &Fault, report: Option<&RunReport>) {
         let is_lost = is_abandoned(fault);
-        match self.part {
-            Part::Stable if is_lost => self.rollout.note(|rollout| rollout.lost(Side::Stable)),
-            Part::Candidate(_) if is_lost => self.rollout.note(|rollout| rollout.lost(Side::Candidate)),
-            // The new one had failed, and so late that the old one had no time or no room left to do better.
-            Part::Second(_) if is_lost || fault.code == FaultCode::Busy => {
-                self.rollout.note(|rollout| rollout.lost(Side::Candidate));
+        match self.attempt {
+            Attempt::Stable if is_lost => self.rollout.update(|rollout| rollout.lost(Side::Stable)),
+            Attempt::Candidate(_) if is_lost => self.rollout.update(|rollout| rollout.lost(Side::Candidate)),
+            // The new version failed so late that the old one had no time or capacity for the retry.
+            Attempt::Fallback(_) if is_lost || fault.code == FaultCode::Busy => {
+                self.rollout.update(|rollout| rollout.lost(Side::Candidate));
             }
-            // A call that found no room, or gave its place to another, must not come back here for one: whoever makes room now
-            // would wait for itself.
-            Part::Candidate(same) if fault.code != FaultCode::Busy => {
-                return again(*same, self.caller, self.cancelled, self.rollout, fault, report);
+            // A rejected or shed call must not re-enter admission here: the thread that is freeing capacity would
+            // deadlock.
+            Attempt::Candidate(same) if fault.code != FaultCode::Busy => {
+                return retry_on_stable(*same, self.caller, self.cancelled, self.rollout, fault, report);
             }
             // The old version does no better: the call is to blame.
-            Part::Stable | Part::Candidate(_) | Part::Second(_) => {}
+            Attempt::Stable | Attempt::Candidate(_) | Attempt::Fallback(_) => {}
         }
         if let Some(caller) = self.caller {
             caller.fail(fault, report);
@@ -181,9 +182,9 @@ impl ReplySink for RolloutReply {
     }
 }
 
-/// Has the old version answer a call at which the new one has failed.
-fn again(
-    same: SameCall,
+/// Retries a call on the old version after it has failed on the new one.
+fn retry_on_stable(
+    same: CallCopy,
     caller: Option<Reply>,
     cancelled: Cancelled,
     rollout: Arc<RunningRollout>,
@@ -198,9 +199,9 @@ fn again(
     });
     match stable {
         Some((node_state, stable)) => {
-            let part = Part::Second(fault.clone());
+            let attempt = Attempt::Fallback(fault.clone());
             let (params, call) =
-                same.call(RolloutReply { caller, cancelled, rollout, part, saved: SavedTime::default() });
+                same.call(RolloutReply { caller, cancelled, rollout, attempt, saved: SavedTime::default() });
             node_state.infer_with(&stable, params, call);
         }
         None => {

@@ -1,4 +1,4 @@
-//! What a node does with calls that can run together.
+//! Tests of dynamic batching on a node.
 
 use std::{
     fs,
@@ -22,21 +22,21 @@ use tokio::{join, task::JoinSet};
 
 use super::{
     onnx::{library, models, samples},
-    test_node::{Answer, Request, TestNode, config},
-    workshop::NoBrake,
+    test_node::{Request, Response, TestNode, config},
+    workshop::NoopStopper,
 };
 use crate::{Node, NodeConfig};
 
-/// A value that no row may have: the run fails.
+/// An input value that fails the run.
 const CRACKED: f32 = -1.0;
-/// The engine panics.
+/// An input value that makes the engine panic.
 const JAMMED: f32 = -2.0;
-/// Of several rows with one like this, one row comes out.
+/// An input value that collapses a batch's output to one row.
 const MELTED: f32 = -3.0;
-/// More than two rows with one like this are too much for an answer.
+/// An input value that makes the output of more than two rows too large.
 const BULKY: f32 = -4.0;
 
-/// An engine whose model takes rows `x` and gives them back as `y`, and the sum of each as `sum`.
+/// A mock engine whose model returns the rows `x` as `y`, and their sums as `sum`.
 struct Press {
     home: TempDir,
     state: Arc<(Mutex<State>, Condvar)>,
@@ -51,7 +51,7 @@ struct State {
 }
 
 impl Press {
-    /// One with a model `press` of these settings.
+    /// Creates an engine with a model `press` that has these settings.
     fn with(settings: &str) -> Arc<Self> {
         let press = Self { home: tempfile::tempdir().unwrap(), state: Arc::default() };
         let version = press.home.path().join("press/1");
@@ -61,12 +61,12 @@ impl Press {
         Arc::new(press)
     }
 
-    /// A node of one session with this engine. What was run at load is forgotten.
-    async fn floor(self: &Arc<Self>) -> Arc<TestNode> {
-        self.floor_of(1, 64).await
+    /// Starts a node with one session, and clears the runs recorded at load.
+    async fn start_node(self: &Arc<Self>) -> Arc<TestNode> {
+        self.start_node_with(1, 64).await
     }
 
-    async fn floor_of(self: &Arc<Self>, sessions: usize, queue_max: usize) -> Arc<TestNode> {
+    async fn start_node_with(self: &Arc<Self>, sessions: usize, queue_max: usize) -> Arc<TestNode> {
         let fixture =
             TestNode::with_engine(config(self.home.path(), sessions, queue_max), Arc::clone(self) as _);
         fixture.ready().await;
@@ -109,7 +109,8 @@ impl Backend for Press {
             outputs: vec![spec("y", &[-1, -1]), spec("sum", &[-1])],
         };
         self.state.0.lock().unwrap().opened += options.sessions;
-        let one = |_| Box::new(Tool { signature: signature.clone(), state: Arc::clone(&self.state) }) as _;
+        let one =
+            |_| Box::new(PressSession { signature: signature.clone(), state: Arc::clone(&self.state) }) as _;
         Ok(OpenedSessions {
             sessions: (0..options.sessions).map(one).collect(),
             provider: "cpu".to_owned(),
@@ -119,18 +120,18 @@ impl Backend for Press {
     }
 }
 
-struct Tool {
+struct PressSession {
     signature: Signature,
     state: Arc<(Mutex<State>, Condvar)>,
 }
 
-impl Session for Tool {
+impl Session for PressSession {
     fn signature(&self) -> &Signature {
         &self.signature
     }
 
     fn stopper(&self) -> Arc<dyn Stopper> {
-        Arc::new(NoBrake)
+        Arc::new(NoopStopper)
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
@@ -165,24 +166,24 @@ impl Session for Tool {
     }
 }
 
-/// A request of rows of two, each of this value and of one.
+/// Builds a request with one row `[value, 1]` per value.
 fn parts(values: &[f32]) -> Request {
     let rows: Vec<f32> = values.iter().flat_map(|value| [*value, 1.0]).collect();
     Request::of("press").floats("x", &[values.len() as u64, 2], &rows)
 }
 
-fn is_of(answer: &Answer, values: &[f32]) -> bool {
+fn is_of(response: &Response, values: &[f32]) -> bool {
     let rows: Vec<f32> = values.iter().flat_map(|value| [*value, 1.0]).collect();
     let sums: Vec<f32> = values.iter().map(|value| value + 1.0).collect();
-    answer.floats("y") == rows && answer.floats("sum") == sums
+    response.floats("y") == rows && response.floats("sum") == sums
 }
 
-/// Sends these one after the other while the only session is busy; lets it go on when all wait, and gives the answers.
-async fn crowd(
+/// Queues `requests` in order while the only session is blocked, then releases it and returns the responses.
+async fn send_queued(
     press: &Arc<Press>,
     fixture: &Arc<TestNode>,
     requests: Vec<Request>,
-) -> Vec<Result<Answer, lineside_wire::Fault>> {
+) -> Vec<Result<Response, lineside_wire::Fault>> {
     press.hold(true);
     let before = press.runs().len();
     let count = u32::try_from(requests.len()).unwrap();
@@ -197,14 +198,14 @@ async fn crowd(
         }
         assert_eq!(fixture.node.load().queued, count);
         press.hold(false);
-        let mut answers = calls.join_all().await;
-        answers.sort_by_key(|(at, _)| *at);
-        answers.into_iter().map(|(_, answer)| answer).collect()
+        let mut responses = calls.join_all().await;
+        responses.sort_by_key(|(at, _)| *at);
+        responses.into_iter().map(|(_, response)| response).collect()
     };
-    let (first, answers) = join!(fixture.send(parts(&[0.0])), sending);
+    let (first, responses) = join!(fixture.send(parts(&[0.0])), sending);
     assert!(is_of(&first.unwrap(), &[0.0]));
     assert!(fixture.node.finished(PATIENCE).await);
-    answers
+    responses
 }
 
 const ON: &str = "[batching]\nmode = \"on\"\nmax_size = 8\n";
@@ -212,15 +213,16 @@ const ON: &str = "[batching]\nmode = \"on\"\nmax_size = 8\n";
 #[tokio::test]
 async fn calls_that_wait_while_the_session_is_busy_run_together() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let before = fixture.statistics(Some("press")).await.unwrap().remove(0);
     assert_eq!((before.execution_count, before.batches.len()), (0, 0), "the measurement is no call's");
-    let answers = crowd(&press, &fixture, vec![parts(&[1.0]), parts(&[2.0, 3.0]), parts(&[4.0])]).await;
+    let responses =
+        send_queued(&press, &fixture, vec![parts(&[1.0]), parts(&[2.0, 3.0]), parts(&[4.0])]).await;
     assert_eq!(press.runs(), [vec![0.0], vec![1.0, 2.0, 3.0, 4.0]]);
-    for (answer, values) in answers.into_iter().zip([&[1.0][..], &[2.0, 3.0], &[4.0]]) {
-        let answer = answer.unwrap();
-        assert!(is_of(&answer, values), "{answer:?}");
-        assert_eq!(answer.report.batch, 4);
+    for (response, values) in responses.into_iter().zip([&[1.0][..], &[2.0, 3.0], &[4.0]]) {
+        let response = response.unwrap();
+        assert!(is_of(&response, values), "{response:?}");
+        assert_eq!(response.report.batch, 4);
     }
     let after = fixture.statistics(Some("press")).await.unwrap().remove(0);
     assert_eq!((after.execution_count, after.inference_count, after.success.count), (2, 5, 4));
@@ -233,11 +235,11 @@ async fn calls_that_wait_while_the_session_is_busy_run_together() {
 #[tokio::test]
 async fn a_lone_call_of_an_idle_model_does_not_wait_for_others() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     for value in [1.0, 2.0] {
-        let answer = fixture.send(parts(&[value])).await.unwrap();
-        assert!(is_of(&answer, &[value]));
-        assert_eq!(answer.report.batch, 1);
+        let response = fixture.send(parts(&[value])).await.unwrap();
+        assert!(is_of(&response, &[value]));
+        assert_eq!(response.report.batch, 1);
     }
     assert_eq!(press.runs(), [[1.0], [2.0]]);
 }
@@ -245,7 +247,7 @@ async fn a_lone_call_of_an_idle_model_does_not_wait_for_others() {
 #[tokio::test]
 async fn with_a_delay_an_idle_session_waits_until_the_run_is_full() {
     let press = Press::with("[batching]\nmode = \"on\"\nmax_size = 2\nmax_delay = \"10s\"\n");
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let second = async {
         eventually("the first", async || fixture.node.load().running == 1).await;
         fixture.send(parts(&[2.0])).await
@@ -258,44 +260,48 @@ async fn with_a_delay_an_idle_session_waits_until_the_run_is_full() {
 #[tokio::test]
 async fn other_shapes_never_run_together_and_large_requests_run_alone() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let wide = |value: f32| Request::of("press").floats("x", &[1, 3], &[value, 0.0, 0.0]);
     let nine: Vec<f32> = (10_u8..19).map(f32::from).collect();
     let requests = vec![parts(&[1.0]), wide(2.0), parts(&nine), parts(&[3.0]), wide(4.0)];
-    let answers = crowd(&press, &fixture, requests).await;
+    let responses = send_queued(&press, &fixture, requests).await;
     assert_eq!(press.runs(), [vec![0.0], vec![1.0, 3.0], vec![2.0, 4.0], nine]);
-    let sums: Vec<_> = answers.into_iter().map(|answer| answer.unwrap().floats("sum")[0]).collect();
+    let sums: Vec<_> = responses.into_iter().map(|response| response.unwrap().floats("sum")[0]).collect();
     assert_eq!(sums, [2.0, 2.0, 11.0, 4.0, 4.0]);
 }
 
 #[tokio::test]
 async fn each_gets_the_outputs_that_it_asked_for() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let requests = vec![
         parts(&[1.0]).output("sum"),
         parts(&[2.0]).output("y"),
         parts(&[3.0]),
         parts(&[4.0]).output("sum").output("y").classes("y", 1),
     ];
-    let answers = crowd(&press, &fixture, requests).await;
-    let answers: Vec<Answer> = answers.into_iter().map(Result::unwrap).collect();
+    let responses = send_queued(&press, &fixture, requests).await;
+    let responses: Vec<Response> = responses.into_iter().map(Result::unwrap).collect();
     assert_eq!(press.runs().len(), 2);
-    let counts: Vec<_> = answers.iter().map(|answer| answer.outputs.len()).collect();
+    let counts: Vec<_> = responses.iter().map(|response| response.outputs.len()).collect();
     assert_eq!(counts, [1, 1, 2, 2]);
-    assert_eq!((answers[0].floats("sum"), answers[1].floats("y")), (vec![2.0], vec![2.0, 1.0]));
-    assert!(is_of(&answers[2], &[3.0]));
-    assert_eq!((answers[3].floats("sum"), answers[3].texts("y")), (vec![5.0], vec!["4.000000:0".to_owned()]));
+    assert_eq!((responses[0].floats("sum"), responses[1].floats("y")), (vec![2.0], vec![2.0, 1.0]));
+    assert!(is_of(&responses[2], &[3.0]));
+    assert_eq!(
+        (responses[3].floats("sum"), responses[3].texts("y")),
+        (vec![5.0], vec!["4.000000:0".to_owned()])
+    );
 }
 
 #[tokio::test]
 async fn an_error_meets_only_its_cause() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
-    let answers = crowd(&press, &fixture, vec![parts(&[1.0]), parts(&[CRACKED]), parts(&[2.0])]).await;
+    let fixture = press.start_node().await;
+    let responses =
+        send_queued(&press, &fixture, vec![parts(&[1.0]), parts(&[CRACKED]), parts(&[2.0])]).await;
     assert_eq!(press.runs()[1..], [vec![1.0, CRACKED, 2.0], vec![1.0], vec![CRACKED], vec![2.0]]);
-    assert!(is_of(answers[0].as_ref().unwrap(), &[1.0]) && is_of(answers[2].as_ref().unwrap(), &[2.0]));
-    let fault = answers[1].as_ref().unwrap_err();
+    assert!(is_of(responses[0].as_ref().unwrap(), &[1.0]) && is_of(responses[2].as_ref().unwrap(), &[2.0]));
+    let fault = responses[1].as_ref().unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::InferenceFailed, Executed::Yes));
     assert!(fault.message.contains("a part is cracked"), "{fault}");
     let count = fixture.statistics(Some("press")).await.unwrap().remove(0);
@@ -305,11 +311,11 @@ async fn an_error_meets_only_its_cause() {
 #[tokio::test]
 async fn a_panic_ends_the_run_of_all_and_the_session_is_replaced() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let opened = press.opened();
-    let answers = crowd(&press, &fixture, vec![parts(&[1.0]), parts(&[JAMMED])]).await;
-    for answer in answers {
-        let fault = answer.unwrap_err();
+    let responses = send_queued(&press, &fixture, vec![parts(&[1.0]), parts(&[JAMMED])]).await;
+    for response in responses {
+        let fault = response.unwrap_err();
         assert_eq!((fault.code, fault.retryable), (FaultCode::Internal, true));
     }
     eventually("the replacement", async || press.opened() == opened + 1).await;
@@ -319,13 +325,13 @@ async fn a_panic_ends_the_run_of_all_and_the_session_is_replaced() {
 #[tokio::test]
 async fn who_gave_up_while_waiting_takes_no_row() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     press.hold(true);
     let waiting = async {
         eventually("the run", async || press.runs().len() == 1).await;
         let mut gone = Box::pin(fixture.send(parts(&[1.0])));
         tokio::select! {
-            answer = &mut gone => panic!("{answer:?}"),
+            response = &mut gone => panic!("{response:?}"),
             () = eventually("its place", async || fixture.node.load().queued == 1) => drop(gone),
         }
         let (stayed, ()) = join!(fixture.send(parts(&[3.0])), async {
@@ -344,11 +350,13 @@ async fn who_gave_up_while_waiting_takes_no_row() {
 #[tokio::test]
 async fn a_model_that_turns_out_to_mix_rows_gives_no_wrong_answer_and_is_joined_no_more() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let requests = || vec![parts(&[1.0]), parts(&[MELTED]), parts(&[2.0])];
-    for answers in [crowd(&press, &fixture, requests()).await, crowd(&press, &fixture, requests()).await] {
-        for (answer, value) in answers.iter().zip([1.0, MELTED, 2.0]) {
-            assert!(is_of(answer.as_ref().unwrap(), &[value]), "{answer:?}");
+    for responses in
+        [send_queued(&press, &fixture, requests()).await, send_queued(&press, &fixture, requests()).await]
+    {
+        for (response, value) in responses.iter().zip([1.0, MELTED, 2.0]) {
+            assert!(is_of(response.as_ref().unwrap(), &[value]), "{response:?}");
         }
     }
     let rows: Vec<_> = press.runs().iter().map(Vec::len).collect();
@@ -358,10 +366,12 @@ async fn a_model_that_turns_out_to_mix_rows_gives_no_wrong_answer_and_is_joined_
 #[tokio::test]
 async fn rows_that_are_too_much_for_one_answer_run_in_smaller_company() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let requests = || (0..4).map(|_| parts(&[BULKY])).collect();
-    for answers in [crowd(&press, &fixture, requests()).await, crowd(&press, &fixture, requests()).await] {
-        assert!(answers.iter().all(|answer| is_of(answer.as_ref().unwrap(), &[BULKY])));
+    for responses in
+        [send_queued(&press, &fixture, requests()).await, send_queued(&press, &fixture, requests()).await]
+    {
+        assert!(responses.iter().all(|response| is_of(response.as_ref().unwrap(), &[BULKY])));
     }
     let rows: Vec<_> = press.runs().iter().map(Vec::len).collect();
     assert_eq!(rows, [1, 4, 1, 1, 1, 1, 1, 2, 2]);
@@ -371,7 +381,7 @@ async fn rows_that_are_too_much_for_one_answer_run_in_smaller_company() {
 async fn the_urgent_run_first_and_within_a_priority_who_must_be_done_first() {
     let press =
         Press::with("[batching]\nmode = \"off\"\n[queue]\npriority_levels = 3\ndefault_priority = 2\n");
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     let requests = vec![
         parts(&[1.0]).priority(3),
         // The node's default timeout is 60 s.
@@ -380,24 +390,25 @@ async fn the_urgent_run_first_and_within_a_priority_who_must_be_done_first() {
         parts(&[4.0]).priority(1).without_timeout(),
         parts(&[5.0]).priority(1).within(Duration::from_secs(45)),
     ];
-    let answers = crowd(&press, &fixture, requests).await;
-    assert!(answers.iter().all(Result::is_ok));
+    let responses = send_queued(&press, &fixture, requests).await;
+    assert!(responses.iter().all(Result::is_ok));
     assert_eq!(press.runs(), [[0.0], [5.0], [4.0], [3.0], [2.0], [1.0]]);
 }
 
 #[tokio::test]
 async fn a_preferred_size_is_made_where_there_is_a_choice() {
     let press = Press::with("[batching]\nmode = \"on\"\nmax_size = 8\npreferred_sizes = [4]\n");
-    let fixture = press.floor().await;
-    let answers = crowd(&press, &fixture, (1_u8..7).map(|value| parts(&[f32::from(value)])).collect()).await;
-    assert!(answers.iter().all(Result::is_ok));
+    let fixture = press.start_node().await;
+    let responses =
+        send_queued(&press, &fixture, (1_u8..7).map(|value| parts(&[f32::from(value)])).collect()).await;
+    assert!(responses.iter().all(Result::is_ok));
     assert_eq!(press.runs()[1..], [vec![1.0, 2.0, 3.0, 4.0], vec![5.0, 6.0]]);
 }
 
 #[tokio::test]
 async fn an_unloaded_model_runs_what_waits_together() {
     let press = Press::with(ON);
-    let fixture = press.floor().await;
+    let fixture = press.start_node().await;
     press.hold(true);
     let rest = async {
         eventually("the run", async || press.runs().len() == 1).await;
@@ -423,7 +434,7 @@ async fn in_a_crowd_of_all_kinds_everybody_gets_his_own() {
     let press = Press::with(
         "[batching]\nmode = \"on\"\nmax_size = 8\nmax_delay = \"1ms\"\n[queue]\npriority_levels = 2\n",
     );
-    let fixture = press.floor_of(3, 1_000).await;
+    let fixture = press.start_node_with(3, 1_000).await;
     let mut calls = JoinSet::new();
     for number in 0_u16..600 {
         let value = if number % 50 == 49 { CRACKED } else { f32::from(number) };
@@ -432,9 +443,9 @@ async fn in_a_crowd_of_all_kinds_everybody_gets_his_own() {
         let fixture = Arc::clone(&fixture);
         calls.spawn(async move { (values, fixture.send(request).await) });
     }
-    for (values, answer) in calls.join_all().await {
-        match answer {
-            Ok(answer) => assert!(is_of(&answer, &values), "{values:?}: {answer:?}"),
+    for (values, response) in calls.join_all().await {
+        match response {
+            Ok(response) => assert!(is_of(&response, &values), "{values:?}: {response:?}"),
             Err(fault) => assert!(values.contains(&CRACKED), "{values:?}: {fault}"),
         }
     }
@@ -444,7 +455,7 @@ async fn in_a_crowd_of_all_kinds_everybody_gets_his_own() {
     assert!(press.runs().iter().all(|run| run.len() <= 8));
 }
 
-/// The sample of bearings on the real library, with rows in one call, alone, and joined.
+/// Compares single and batched calls of the bearing sample model on ONNX Runtime.
 #[tokio::test]
 async fn joined_answers_of_a_real_model_are_those_of_single_calls() {
     let home = tempfile::tempdir().unwrap();
@@ -456,7 +467,7 @@ async fn joined_answers_of_a_real_model_are_those_of_single_calls() {
         fs::write(home.path().join(name).join("model.toml"), settings).unwrap();
     };
     put("alone", "[batching]\nmode = \"off\"\n");
-    // Full before any delay is over, so that all of them run together whatever the machine does.
+    // The batch fills before the delay ends, so all calls run together even on a slow machine.
     put("joined", "[batching]\nmode = \"on\"\nmax_size = 8\nmax_delay = \"10s\"\n");
     let config = NodeConfig { library: library(), ..config(home.path(), 2, 64) };
     let fixture = TestNode::around(|id| Node::start(config, id).unwrap());

@@ -1,4 +1,4 @@
-//! What a node does with work that nobody waits for any more, and with work that it cannot do in time.
+//! Tests of cancellation, timeouts and deadline-aware admission.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     onnx::{library, models},
-    test_node::{Answer, HOUR, Request, TestNode, config},
+    test_node::{HOUR, Request, Response, TestNode, config},
     workshop::Workshop,
 };
 use crate::{Node, NodeConfig};
@@ -22,10 +22,10 @@ use crate::{Node, NodeConfig};
 /// Much longer than a test takes.
 const HOURS: Duration = Duration::from_secs(7200);
 
-/// Of a model whose requests are joined.
+/// Settings that enable batching.
 const JOINS: &str = "[batching]\nmode = \"on\"\nmax_size = 8\n";
 
-async fn floor(workshop: &Workshop, sessions: usize, queue_max: usize) -> Arc<TestNode> {
+async fn start_node(workshop: &Workshop, sessions: usize, queue_max: usize) -> Arc<TestNode> {
     let fixture = TestNode::with_engine(config(&workshop.models(), sessions, queue_max), workshop.engine());
     fixture.ready().await;
     Arc::new(fixture)
@@ -35,8 +35,8 @@ fn x(model: &str) -> Request {
     Request::of(model).floats("x", &[2], &[1.0, 2.0])
 }
 
-fn is_echo(answer: &Answer) -> bool {
-    answer.floats("y") == [1.0, 2.0]
+fn is_echo(response: &Response) -> bool {
+    response.floats("y") == [1.0, 2.0]
 }
 
 fn ms(ms: u64) -> Duration {
@@ -47,7 +47,7 @@ async fn count_of(fixture: &TestNode, model: &str) -> ModelStatistics {
     fixture.statistics(Some(model)).await.unwrap().remove(0)
 }
 
-/// Waits until a model's counters are as they should be.
+/// Waits until a model's statistics satisfy `holds`.
 async fn until_counted(
     fixture: &TestNode,
     model: &str,
@@ -57,9 +57,9 @@ async fn until_counted(
     eventually(what, async || holds(&count_of(fixture, model).await)).await;
 }
 
-/// Does this while the only session of `press` is held, and lets it go on afterwards.
+/// Runs `then` while the only session of `press` is blocked, and releases the session afterwards.
 async fn while_press_runs<T>(workshop: &Workshop, fixture: &TestNode, then: impl Future<Output = T>) -> T {
-    // Before the call is made: in this process it runs at once.
+    // Read before the call, since an in-process call runs at once.
     let begun = workshop.begun();
     let meanwhile = async {
         eventually("the run", async || begun < workshop.begun()).await;
@@ -70,9 +70,9 @@ async fn while_press_runs<T>(workshop: &Workshop, fixture: &TestNode, then: impl
     let holding = async {
         loop {
             match fixture.send(x("press").within(HOURS)).await {
-                // A model's queue timeout also meets a call whose idle worker wakes late.
+                // A model's queue timeout also hits a call whose idle worker wakes late.
                 Err(fault) if fault.message.contains("which is the queue timeout") => {}
-                answer => break answer,
+                response => break response,
             }
         }
     };
@@ -95,7 +95,7 @@ fn nothing_was_computed(count: &ModelStatistics) -> bool {
 #[tokio::test]
 async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 1000).await;
+    let fixture = start_node(&workshop, 1, 1000).await;
     let cancelling = async {
         let mut gone = JoinSet::new();
         for _ in 0..1000 {
@@ -105,7 +105,7 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
         eventually("a thousand waiting calls", async || fixture.node.load().queued == 1000).await;
         gone.shutdown().await;
         eventually("an empty queue", async || fixture.node.load().queued == 0).await;
-        // While the only session is held: nobody but the watch can have done it.
+        // The only session is blocked, so the canceller must have removed the calls.
         assert_eq!((workshop.begun(), fixture.node.load().running), (1, 1));
         until_counted(&fixture, "press", "a thousand cancelled calls", |count| count.cancel.count == 1000)
             .await;
@@ -120,7 +120,7 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
 #[tokio::test]
 async fn a_call_whose_time_runs_out_in_the_queue_is_told_at_once() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let expiring = async {
         let earliest = Instant::now() + HOUR;
         let ((fault, report), ()) = join!(Box::pin(fault_of(&fixture, x("press").within(HOUR))), async {
@@ -128,9 +128,9 @@ async fn a_call_whose_time_runs_out_in_the_queue_is_told_at_once() {
             let (canceller, deadlines) = (fixture.canceller(), earliest..=Instant::now() + HOUR);
             let timer = async || canceller.next_wake().filter(|wake| deadlines.contains(wake));
             let deadline = eventually("a timer at its deadline", timer).await;
-            canceller.look_at(deadline - Duration::from_nanos(1)).await;
+            canceller.poll_at(deadline - Duration::from_nanos(1)).await;
             assert_eq!(fixture.node.load().queued, 1);
-            canceller.look_at(deadline).await;
+            canceller.poll_at(deadline).await;
         });
         assert_eq!((fault.code, fault.executed), (FaultCode::DeadlineExceeded, Executed::No), "{fault}");
         assert!(fault.message.contains("in the queue; nothing was run"), "{fault}");
@@ -148,12 +148,12 @@ async fn a_call_whose_time_runs_out_in_the_queue_is_told_at_once() {
 #[tokio::test]
 async fn who_has_less_time_is_told_first_though_it_came_last() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let expiring = async {
         let mut calls = JoinSet::new();
         for (number, time) in [HOURS, HOUR, HOUR / 2].into_iter().enumerate() {
-            let floor_of_call = Arc::clone(&fixture);
-            calls.spawn(async move { (number, floor_of_call.send(x("press").within(time)).await) });
+            let caller = Arc::clone(&fixture);
+            calls.spawn(async move { (number, caller.send(x("press").within(time)).await) });
             eventually("its place", async || fixture.node.load().queued == 1 + number as u32).await;
         }
         let canceller = fixture.canceller();
@@ -161,8 +161,8 @@ async fn who_has_less_time_is_told_first_though_it_came_last() {
             let timer = async || canceller.next_wake().filter(|wake| *wake <= Instant::now() + time);
             eventually("a timer by its deadline", timer).await;
             fixture.expire(time).await;
-            let (number, answer) = calls.join_next().await.unwrap().unwrap();
-            assert_eq!((number, answer.unwrap_err().code), (expected, FaultCode::DeadlineExceeded));
+            let (number, response) = calls.join_next().await.unwrap().unwrap();
+            assert_eq!((number, response.unwrap_err().code), (expected, FaultCode::DeadlineExceeded));
         }
         assert_eq!(fixture.node.load().queued, 1);
         workshop.release(1);
@@ -175,7 +175,7 @@ async fn who_has_less_time_is_told_first_though_it_came_last() {
 #[tokio::test]
 async fn a_run_is_stopped_when_its_time_is_up_and_the_next_one_is_not() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     for round in 1..=5 {
         let begun = workshop.begun();
         let ((fault, report), ()) = join!(fault_of(&fixture, x("press").within(HOUR)), async {
@@ -196,10 +196,10 @@ async fn a_run_is_stopped_when_its_time_is_up_and_the_next_one_is_not() {
 #[tokio::test]
 async fn a_run_is_stopped_when_its_caller_goes_away() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let mut call = Box::pin(fixture.send(x("press").within(HOURS)));
     tokio::select! {
-        answer = &mut call => panic!("{answer:?}"),
+        response = &mut call => panic!("{response:?}"),
         () = eventually("the run", async || workshop.begun() == 1) => {}
     }
     drop(call);
@@ -214,7 +214,7 @@ async fn a_run_is_stopped_when_its_caller_goes_away() {
 #[tokio::test]
 async fn a_joined_run_is_stopped_when_all_of_its_callers_are_gone() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("press/model.toml", JOINS)]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let mut calls = JoinSet::new();
     let mut late = JoinSet::new();
     let gathering = async {
@@ -242,7 +242,7 @@ async fn a_joined_run_is_stopped_when_all_of_its_callers_are_gone() {
 #[tokio::test]
 async fn a_joined_run_that_is_too_late_for_all_is_stopped_and_says_that_it_may_have_run() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("press/model.toml", JOINS)]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let mut calls = JoinSet::new();
     let gathering = async {
         for _ in 0..2 {
@@ -285,7 +285,7 @@ async fn a_real_run_is_stopped_in_the_middle_and_its_session_serves_on() {
 
     let mut call = Box::pin(fixture.send(slow(i64::MAX)));
     tokio::select! {
-        answer = &mut call => panic!("{answer:?}"),
+        response = &mut call => panic!("{response:?}"),
         () = until_running() => {}
     }
     drop(call);
@@ -304,12 +304,12 @@ async fn a_real_run_is_stopped_in_the_middle_and_its_session_serves_on() {
 #[tokio::test]
 async fn calls_that_end_as_their_callers_go_away_never_stop_the_next() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     for round in 0..100 {
         let mut call = Box::pin(fixture.send(x("press").within(HOURS)));
         let begun = workshop.begun();
         tokio::select! {
-            answer = &mut call => panic!("{answer:?}"),
+            response = &mut call => panic!("{response:?}"),
             () = eventually("the run", async || begun < workshop.begun()) => {}
         }
         // The run may end by itself or by the stop, whichever comes first.
@@ -317,9 +317,9 @@ async fn calls_that_end_as_their_callers_go_away_never_stop_the_next() {
             workshop.release(1);
         }
         drop(call);
-        fixture.ask::<ModelsResult>(method::MODELS_LIST).await.unwrap();
+        fixture.query::<ModelsResult>(method::MODELS_LIST).await.unwrap();
         eventually("an idle node", async || fixture.node.load().running == 0).await;
-        workshop.take_back();
+        workshop.revoke_permits();
         while_press_runs(&workshop, &fixture, async {}).await;
     }
     let count = count_of(&fixture, "press").await;
@@ -334,7 +334,7 @@ async fn a_model_has_its_own_bound_for_those_that_wait() {
         ("press.toml", "[queue]\nmax = 1\n"),
         ("weld.onnx", "echo"),
     ]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let refused = async {
         eventually("both calls", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         let (fault, report) = fault_of(&fixture, x("press")).await;
@@ -355,22 +355,22 @@ async fn a_model_has_its_own_bound_for_those_that_wait() {
 async fn a_queue_that_lets_nobody_wait_long_sends_calls_elsewhere() {
     let workshop =
         Workshop::with(&[("press.onnx", "hold"), ("press.toml", "[queue]\ntimeout = \"150ms\"\n")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let waiting = async {
         let expired = count_of(&fixture, "press").await.expired;
         let (fault, report) = fault_of(&fixture, x("press").within(HOURS)).await;
         assert_eq!((fault.code, fault.executed, fault.retryable), (FaultCode::Busy, Executed::No, true));
         assert!(fault.message.contains("which is the queue timeout of press"), "{fault}");
         assert!(150_000 <= report.queue_us);
-        // A caller with less time than that keeps its own.
+        // A shorter deadline takes precedence over the queue timeout.
         let (fault, _) = fault_of(&fixture, x("press").within(ms(75))).await;
         assert_eq!(fault.code, FaultCode::DeadlineExceeded);
         assert_eq!(count_of(&fixture, "press").await.expired, expired + 2);
     };
-    // The run itself may take longer: the bound is for waiting.
+    // The timeout bounds only the wait, so the run may take longer.
     while_press_runs(&workshop, &fixture, waiting).await;
 
-    // Now the node knows how long a run takes, and does not let one begin to wait in vain.
+    // With a known run time, the node rejects a call that would time out in the queue.
     let refused = async {
         let (fault, _) = fault_of(&fixture, x("press").within(HOURS)).await;
         assert_eq!(fault.code, FaultCode::Busy);
@@ -383,8 +383,8 @@ async fn a_queue_that_lets_nobody_wait_long_sends_calls_elsewhere() {
 #[tokio::test]
 async fn a_call_that_comes_too_late_is_counted_as_refused() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
-    // Begun when the run is: a clock that is set here may be over before.
+    let fixture = start_node(&workshop, 1, 9).await;
+    // The timer starts with the run. One created here could expire before that.
     while_press_runs(&workshop, &fixture, async {
         sleep(ms(100)).await;
     })
@@ -406,15 +406,15 @@ async fn a_call_that_comes_too_late_is_counted_as_refused() {
 async fn an_answer_out_of_the_cache_needs_no_place() {
     let settings = "[cache]\nbytes_max = 1000000\n";
     let workshop = Workshop::with(&[("press.onnx", "hold"), ("press.toml", settings)]);
-    let fixture = floor(&workshop, 1, 1).await;
+    let fixture = start_node(&workshop, 1, 1).await;
     while_press_runs(&workshop, &fixture, async {}).await;
     let other = Request::of("press").floats("x", &[2], &[3.0, 4.0]);
     let begun = workshop.begun();
     let again = async {
         eventually("the other run", async || begun < workshop.begun()).await;
-        let answer = fixture.send(x("press")).await.unwrap();
+        let response = fixture.send(x("press")).await.unwrap();
         workshop.release(1);
-        answer
+        response
     };
     let (other, again) = join!(fixture.send(other), again);
     assert_eq!(other.unwrap().floats("y"), [3.0, 4.0]);

@@ -1,4 +1,4 @@
-//! What a node does with idle cores: wide runs, and requests that are split over sessions.
+//! Tests of elastic parallelism: wide runs, and requests that are split over sessions.
 
 use std::{
     fs,
@@ -29,17 +29,17 @@ use super::test_node::{HOUR, Request, TestNode, config};
 
 /// A run with this value lasts until the test releases it, or until it is stopped.
 const HELD: f32 = -1.0;
-/// The same, released separately.
+/// Like [`HELD`], but released separately.
 const HELD_LONGER: f32 = -5.0;
 /// A run with this value fails.
 const CRACKED: f32 = -2.0;
-/// The backend panics on this value, in a borrowed session. In the own one it is like [`HELD`].
+/// The backend panics on this value, in a borrowed session. In the worker's own, it acts like [`HELD`].
 const JAMMED: f32 = -3.0;
 
 /// Becomes the number of its row in the run, as in a model whose first dimension is time.
 const COUNTED: f32 = -4.0;
 
-/// A backend of two cores whose models return their input, and take as many milliseconds a row as their file says.
+/// A two-core backend whose models return their input. A model's file holds its run time per row, in milliseconds.
 struct Kiln {
     home: TempDir,
     shared: Arc<Shared>,
@@ -55,7 +55,7 @@ struct Shared {
 struct State {
     released: Vec<f32>,
     opened: usize,
-    /// Who made each run so far, and its rows.
+    /// The session kind and row count of each run so far.
     runs: Vec<(Runner, usize)>,
 }
 
@@ -275,7 +275,7 @@ async fn many_rows_run_in_parts_on_both_sessions_and_return_in_order() {
     let values = (0..19).map(|row| if row == 0 { HELD } else { row as f32 }).collect();
     let mut request = JoinSet::new();
     request.spawn(echo(Arc::clone(&fixture), "slow", values));
-    // Whichever session has the first part is held, so the other takes the rest.
+    // Whichever session has the first shard is held, so the other takes the rest.
     kiln.until_run_by(Runner::Borrowed).await;
     kiln.until_run_by(Runner::Own).await;
     kiln.release(HELD);

@@ -22,7 +22,7 @@ use super::{
     onnx::{library, models},
 };
 
-/// A place for models and what is kept of them.
+/// ONNX Runtime, with a temporary directory for models and caches.
 struct Bench {
     home: TempDir,
     runtime: OnnxRuntime,
@@ -86,7 +86,7 @@ const ADD_AND_PASS: Network<'static> = Network {
 fn outputs_outlive_the_next_run_the_inputs_and_the_session() {
     let bench = Bench::new();
     let model = bench.put("network.onnx", &ADD_AND_PASS.to_bytes());
-    // Alone, and with another that shares its weights.
+    // With one session, and with two that share weights.
     for sessions in [1, 2] {
         let opened = bench.open(&model, &Options { sessions, ..Options::default() }).unwrap();
         let [session, other] = [opened.sessions, bench.open(&model, &Options::default()).unwrap().sessions]
@@ -107,7 +107,7 @@ fn outlive(mut session: Box<dyn Session>, mut other: Box<dyn Session>) {
     let second = session.run(&[floats("x", &[2048], &[2.0; 2048])], &[0]).unwrap();
     let weights = first[2].clone();
     drop(session);
-    // What the engine gave back is taken again.
+    // This run reuses the memory that the engine has freed.
     let third = other.run(&[floats("x", &[2048], &[7.0; 2048])], &[2, 0]).unwrap();
     assert_eq!(numbers(&first[0]), [1.5; 2048]);
     assert_eq!(numbers(&first[1]), [1.0; 2048]);
@@ -154,7 +154,7 @@ fn a_session_does_not_keep_the_memory_of_a_single_large_input() {
     }
     assert!(run(&large) < (LARGE / 2) as u64);
     assert!(run(&small) < (LARGE / 2) as u64);
-    // Several in a row are what this model is for: the node knows of their memory.
+    // After several large inputs in a row, the session keeps the memory and reports it.
     let grown = [run(&large), run(&large), run(&large)];
     assert!((LARGE / 2) as u64 <= grown[2], "{grown:?}");
 }
@@ -192,7 +192,7 @@ fn an_input_that_has_a_value_in_the_file_need_not_be_sent() {
     assert_eq!(numbers(&outputs[0]), [11.0, 22.0]);
 }
 
-/// Rounds for hours.
+/// Inputs for `slow-add`, which loops for `rounds`: hours at the maximum.
 fn slow(rounds: i64) -> [Tensor; 3] {
     let rounds = AlignedBuffer::copy_of(&rounds.to_le_bytes());
     let rounds = Tensor::new("rounds", Datatype::Int64, vec![1], rounds).unwrap();
@@ -270,7 +270,7 @@ fn the_library_is_named_by_its_version() {
     assert!(name.starts_with("onnxruntime 1."), "{name}");
 }
 
-/// The files of the directory, with when they were written.
+/// Lists the files in `directory` with their modification times.
 fn kept(directory: &Path) -> Vec<(PathBuf, std::time::SystemTime)> {
     let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.path(), entry.metadata().unwrap().modified().unwrap())).collect()
@@ -312,7 +312,7 @@ fn an_optimised_model_is_kept_and_computes_the_same_and_a_damaged_one_is_made_ag
         for broken in [&damaged[..], &whole[..whole.len() - 1], b""] {
             fs::write(place(), broken).unwrap();
             assert_eq!(judge(&options), plain);
-            // ONNX Runtime fills gaps between weights with any bytes, so what is made again may differ.
+            // ONNX Runtime pads weights with arbitrary bytes, so a rebuilt file may differ.
             let again = kept(&home);
             assert_ne!(fs::read(place()).unwrap(), broken);
             assert_eq!(judge(&options), plain);
@@ -327,7 +327,7 @@ fn an_optimised_model_is_kept_and_computes_the_same_and_a_damaged_one_is_made_ag
     judge(&options);
     assert_eq!(kept(&home).len(), 2, "other settings, another file");
 
-    // A place that cannot be written costs a warning.
+    // An unwritable cache directory causes only a warning.
     let options = Options { cache: Some(model.join("no-directory")), ..options };
     let opened = bench.open(&model, &options).unwrap();
     assert!(opened.warnings[0].contains("is not kept"), "{:?}", opened.warnings);
@@ -338,17 +338,17 @@ fn a_model_that_does_not_open_says_what_to_do() {
     let bench = Bench::new();
     let identity: &[(&str, &str, &[&str], &[&str])] = &[("Identity", "", &["x"], &["y"])];
     let of = |opsets| Network { nodes: identity, opsets, ..Network::default() };
-    let told = bench.refused(&of(&[("", 999)]));
-    assert!(told.contains("opset 999 of ai.onnx") && told.contains("export it with opset"), "{told}");
-    let told = bench.refused(&Network { nodes: identity, ir: 99, ..Network::default() });
-    assert!(told.contains("IR version 99") && told.contains("lineside runtime install"), "{told}");
+    let reason = bench.refused(&of(&[("", 999)]));
+    assert!(reason.contains("opset 999 of ai.onnx") && reason.contains("export it with opset"), "{reason}");
+    let reason = bench.refused(&Network { nodes: identity, ir: 99, ..Network::default() });
+    assert!(reason.contains("IR version 99") && reason.contains("lineside runtime install"), "{reason}");
 
     let weld: &[(&str, &str, &[&str], &[&str])] = &[("Weld", "acme.ops", &["x"], &["y"])];
-    let told =
+    let reason =
         bench.refused(&Network { nodes: weld, opsets: &[("", 17), ("acme.ops", 1)], ..Network::default() });
-    assert!(told.contains("no operator Weld of acme.ops"), "{told}");
-    let told = bench.refused(&Network { nodes: &[("Weld", "", &["x"], &["y"])], ..Network::default() });
-    assert!(told.contains("no operator Weld of ONNX itself"), "{told}");
+    assert!(reason.contains("no operator Weld of acme.ops"), "{reason}");
+    let reason = bench.refused(&Network { nodes: &[("Weld", "", &["x"], &["y"])], ..Network::default() });
+    assert!(reason.contains("no operator Weld of ONNX itself"), "{reason}");
 
     let add: &[(&str, &str, &[&str], &[&str])] = &[("Add", "", &["x", "w"], &["y"])];
     let far = Network {
@@ -358,11 +358,11 @@ fn a_model_that_does_not_open_says_what_to_do() {
         outputs: &[("y", Type::Dims(FLOAT, &[4]))],
         ..Network::default()
     };
-    let told = bench.refused(&far);
-    assert!(told.contains("copy weights.bin beside the model"), "{told}");
+    let reason = bench.refused(&far);
+    assert!(reason.contains("copy weights.bin beside the model"), "{reason}");
     bench.put("weights.bin", b"12");
-    let told = bench.refused(&far);
-    assert!(told.contains("is truncated"), "{told}");
+    let reason = bench.refused(&far);
+    assert!(reason.contains("is truncated"), "{reason}");
 
     let complex = [("x", Type::Row(COMPLEX64))];
     let complex = Network {
@@ -371,8 +371,8 @@ fn a_model_that_does_not_open_says_what_to_do() {
         outputs: &[("y", Type::Row(COMPLEX64))],
         ..Network::default()
     };
-    let told = bench.refused(&complex);
-    assert!(told.contains("cast"), "{told}");
+    let reason = bench.refused(&complex);
+    assert!(reason.contains("cast"), "{reason}");
 
     let model = bench.put("cut.onnx", &of(&[("", 17)]).to_bytes()[..30]);
     assert!(matches!(bench.open(&model, &Options::default()).err(), Some(OpenError::NotAModel(_))));
@@ -391,7 +391,7 @@ fn a_run_that_asks_for_more_memory_than_there_is_fails_in_words() {
     assert!(failed.contains("not enough memory"), "{failed}");
 }
 
-/// Says that the test runs in a process of its own, where nobody else makes threads.
+/// Set when a test runs in its own process, where no other test spawns threads.
 const ALONE: &str = "LINESIDE_TEST_ALONE";
 
 /// Runs a test of this file again in a process of its own; `false` in that process.
@@ -402,9 +402,9 @@ fn is_repeated_alone(test: &str) -> bool {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args([&format!("tests::engine::{test}"), "--exact", "--nocapture"]).env(ALONE, "1");
     let output = command.output().unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{told}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert!(told.contains("1 passed"), "{told}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(stdout.contains("1 passed"), "{stdout}");
     true
 }
 
@@ -426,7 +426,7 @@ fn ten_models_of_two_sessions_make_no_thread() {
         session.run(std::slice::from_ref(&image), &[0]).unwrap();
     }
     assert_eq!(threads(), before);
-    // Whoever asks for more threads gets them.
+    // Explicitly configured threads are still created.
     let pooled = bench.open(&model, &Options { threads: 3, ..Options::default() }).unwrap();
     assert_eq!(threads(), before + 2);
     drop(pooled);
@@ -504,7 +504,7 @@ fn ten_sessions_hold_the_weights_once() {
     };
     let model = bench.put("wide.onnx", &network.to_bytes());
     let x = floats("x", &[1, SIDE as u64], &[1.0; SIDE]);
-    // The system has a page of a file once, however often it is mapped.
+    // The kernel holds a file's page once, however often it is mapped.
     let mapped = |sessions: usize| {
         let mut opened = bench.open(&model, &Options { sessions, ..Options::default() }).unwrap();
         let run = |session: &mut Box<dyn Session>| session.run(std::slice::from_ref(&x), &[0]).unwrap();
@@ -544,7 +544,7 @@ fn a_matrix_product_gains_by_joining() {
 
 #[test]
 fn a_model_that_mixes_its_rows_is_found() {
-    // Over the last dimension, which is the only one: each row takes its part of the whole.
+    // Softmax over the only dimension normalises across rows.
     let softmax: &[(&str, &str, &[&str], &[&str])] = &[("Softmax", "", &["x"], &["y"])];
     let found = measured(&Network { nodes: softmax, ..Network::default() });
     let reason = found.unfit.unwrap();
@@ -600,11 +600,11 @@ fn a_model_that_fails_on_made_up_inputs_is_not_measured() {
     let batching = Batching::default();
     assert!(measure::measure(session.as_mut(), &Warmup::default(), &batching).is_err());
     let shape = [("x".to_owned(), vec![1, 3])].into();
-    let told = Warmup { shape, ..Warmup::default() };
-    assert_eq!(measure::measure(session.as_mut(), &told, &batching).unwrap().unfit, None);
+    let warmup = Warmup { shape, ..Warmup::default() };
+    assert_eq!(measure::measure(session.as_mut(), &warmup, &batching).unwrap().unfit, None);
     let off = Batching { mode: BatchingMode::Off, ..Batching::default() };
-    assert_eq!(measure::measure(session.as_mut(), &told, &off).unwrap(), Measurement::default());
+    assert_eq!(measure::measure(session.as_mut(), &warmup, &off).unwrap(), Measurement::default());
     let stopper: Arc<_> = session.stopper();
     stopper.stop();
-    assert_eq!(measure::warm_up(session.as_mut(), &told).unwrap_err(), RunError::Stopped);
+    assert_eq!(measure::warm_up(session.as_mut(), &warmup).unwrap_err(), RunError::Stopped);
 }

@@ -37,7 +37,7 @@ fn node(operator: &str, takes: &[&str], gives: &[&str], attributes: &[(&str, u64
     node.extend(attributes.iter().flat_map(attribute));
     match operator {
         "GroupQueryAttention" => node.extend(text(7, "com.microsoft")),
-        // AttributeProto: name, ints, type INTS. The last two of four dimensions change places.
+        // AttributeProto: name, ints, type INTS. The last two of four dimensions are swapped.
         "Transpose" => {
             let dims = [0, 1, 3, 2].map(|dim| number(8, dim)).concat();
             node.extend(message(5, &[text(1, "perm"), dims, number(20, 7)].concat()));
@@ -52,7 +52,7 @@ fn tensor(name: &str, element: u64, dims: &[usize], raw: &[u8]) -> Vec<u8> {
     message(5, &[dims, number(2, element), text(8, name), message(9, raw)].concat())
 }
 
-/// Numbers that look random, and are the same each time.
+/// Deterministic pseudo-random weights.
 fn weights(name: &str, dims: &[usize], scale: f32) -> Vec<u8> {
     let mut state = name.bytes().fold(7_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
     let count = dims.iter().product::<usize>();
@@ -119,7 +119,7 @@ fn model(attention: Attention) -> Vec<u8> {
             node("Unsqueeze", &["q", "axis1"], &["q1"], &[]),
             node("Concat", &[past[0], "k1"], &[present[0]], &[("axis", 2)]),
             node("Concat", &[past[1], "v1"], &[present[1]], &[("axis", 2)]),
-            // Each place sees those up to its own.
+            // The causal mask: each position attends to itself and earlier ones.
             node("Shape", &["attention_mask"], &["shape"], &[]),
             node("Gather", &["shape", "step"], &["total"], &[]),
             node("Range", &["first", "total", "step"], &["all"], &[]),
@@ -155,12 +155,12 @@ struct Folder {
     generator: Generator,
 }
 
-/// A folder as on Hugging Face, loaded.
+/// Creates and loads a model folder in the Hugging Face layout.
 fn folder(attention: Attention) -> Folder {
     with_cache(attention, 8 * CONTEXT)
 }
 
-/// The same, with a cache of so many tokens.
+/// Like [`folder`], with a KV cache of `tokens` tokens.
 fn with_cache(attention: Attention, tokens: usize) -> Folder {
     let home = tempfile::tempdir().unwrap();
     let put = |name: &str, bytes: &[u8]| fs::write(home.path().join(name), bytes).unwrap();
@@ -180,7 +180,7 @@ fn with_cache(attention: Attention, tokens: usize) -> Folder {
 }
 
 impl Folder {
-    fn ask(&self, prompt: &str, max_tokens: usize, seed: u64) -> Generation {
+    fn generate(&self, prompt: &str, max_tokens: usize, seed: u64) -> Generation {
         let sampling = Sampling { temperature: Some(0.7), seed: Some(seed), ..Sampling::default() };
         let prompt = Prompt::Text(prompt.to_owned());
         let request =
@@ -199,7 +199,7 @@ async fn tokens(mut generation: Generation) -> Vec<u32> {
     tokens
 }
 
-/// Prompts of all lengths, some of which go on where others began.
+/// Prompts of various lengths, with shared prefixes.
 fn prompts() -> Vec<String> {
     let text =
         "The bearing of press seven has run warm since the night shift, and nobody knows why. ".repeat(3);
@@ -213,11 +213,11 @@ async fn every_text_is_the_one_its_caller_would_get_alone() {
     for (attention, cache) in [Attention::GroupQuery, Attention::Plain].into_iter().flat_map(caches) {
         let alone = folder(attention);
         let together = with_cache(attention, cache);
-        let answers: Vec<_> =
-            (0..).zip(prompts()).map(|(seed, prompt)| together.ask(&prompt, 60, seed)).collect();
-        for ((seed, prompt), answer) in (0..).zip(prompts()).zip(answers) {
-            let expected = tokens(alone.ask(&prompt, 60, seed)).await;
-            assert_eq!(tokens(answer).await, expected, "{attention:?} {cache} {prompt:?}");
+        let responses: Vec<_> =
+            (0..).zip(prompts()).map(|(seed, prompt)| together.generate(&prompt, 60, seed)).collect();
+        for ((seed, prompt), response) in (0..).zip(prompts()).zip(responses) {
+            let expected = tokens(alone.generate(&prompt, 60, seed)).await;
+            assert_eq!(tokens(response).await, expected, "{attention:?} {cache} {prompt:?}");
         }
     }
 }
@@ -227,12 +227,12 @@ async fn texts_that_outgrow_their_share_of_the_cache_are_those_of_a_run_alone() 
     for attention in [Attention::GroupQuery, Attention::Plain] {
         // Eight shares of 50 tokens, and no room for two whole texts.
         let (alone, together) = (folder(attention), with_cache(attention, 400));
-        let answers: Vec<_> = (0..8).map(|seed| together.ask("The bearing", 250, seed)).collect();
+        let responses: Vec<_> = (0..8).map(|seed| together.generate("The bearing", 250, seed)).collect();
         let mut outgrown = 0;
-        for (seed, answer) in (0..).zip(answers) {
-            let expected = tokens(alone.ask("The bearing", 250, seed)).await;
+        for (seed, response) in (0..).zip(responses) {
+            let expected = tokens(alone.generate("The bearing", 250, seed)).await;
             outgrown += usize::from(expected.len() > 50);
-            assert_eq!(tokens(answer).await, expected, "{attention:?} {seed}");
+            assert_eq!(tokens(response).await, expected, "{attention:?} {seed}");
         }
         assert!(outgrown > 2, "{outgrown}");
     }
@@ -254,8 +254,8 @@ async fn both_kinds_of_attention_write_the_same() {
     assert!(shared.generator.info().diagnostics.is_empty());
     let mut kinds = std::collections::BTreeSet::new();
     for (seed, prompt) in (0..).zip(prompts()) {
-        let written = tokens(shared.ask(&prompt, 60, seed)).await;
-        assert_eq!(written, tokens(plain.ask(&prompt, 60, seed)).await, "{prompt:?}");
+        let written = tokens(shared.generate(&prompt, 60, seed)).await;
+        assert_eq!(written, tokens(plain.generate(&prompt, 60, seed)).await, "{prompt:?}");
         kinds.extend(written);
     }
     assert!(kinds.len() > 20, "the model writes more than a few letters: {kinds:?}");

@@ -1,8 +1,8 @@
-//! Models of one node, written as protobuf by hand: what no sample model has.
+//! Hand-encoded ONNX models, for cases that no sample model covers.
 
 /// ONNX's numbers of element types.
 pub(super) const FLOAT: u64 = 1;
-/// Complex numbers, which the wire has no name for.
+/// Complex numbers, which the wire protocol has no datatype for.
 pub(super) const COMPLEX64: u64 = 14;
 pub(super) const INT64: u64 = 7;
 pub(super) const STRING: u64 = 8;
@@ -21,7 +21,7 @@ pub(super) enum Type {
     Sequence(u64),
 }
 
-/// A model whose only node turns `x` into `y`. `attributes` are the node's, each a name and texts (one: a text).
+/// A model whose only node turns `x` into `y`. `attributes` are the node's string attributes.
 pub(super) fn one_node(operator: &str, from: &Type, to: &Type, attributes: &[(&str, &str)]) -> Vec<u8> {
     let texts = attributes.iter().map(|(name, value)| {
         // AttributeProto: name, type STRING, s.
@@ -32,15 +32,15 @@ pub(super) fn one_node(operator: &str, from: &Type, to: &Type, attributes: &[(&s
     model(&[message(1, &node.concat()), message(11, &value("x", from)), message(12, &value("y", to))])
 }
 
-/// The model with what its exporter says of it.
+/// Adds exporter metadata to a model.
 pub(super) fn with_metadata(mut model: Vec<u8>, metadata: &[(&str, &str)]) -> Vec<u8> {
-    // ModelProto's metadata_props: a repeated field may stand anywhere in its message.
+    // ModelProto's metadata_props: a repeated field may appear anywhere in its message.
     let entry = |(key, value): &(&str, &str)| message(14, &[text(1, key), text(2, value)].concat());
     model.extend(metadata.iter().flat_map(entry));
     model
 }
 
-/// What scikit-learn's converter puts behind a classifier: scores as a map from these labels for each row.
+/// The `ZipMap` that scikit-learn's converter appends to a classifier: a map from label to score for each row.
 pub(super) fn zip_map(labels: &[&str]) -> Vec<u8> {
     let labels: Vec<u8> = labels.iter().flat_map(|label| text(9, label)).collect();
     // AttributeProto: name, type STRINGS, strings.
@@ -55,8 +55,8 @@ pub(super) fn zip_map(labels: &[&str]) -> Vec<u8> {
     model
 }
 
-/// A model of texts that looks each token up in a table of vectors of `width` elements. It has an `attention_mask`,
-/// which it does not need, where `masked`.
+/// A text model that looks each token up in a table of `width`-element vectors. If `masked`, it has an unused
+/// `attention_mask`.
 pub(super) fn look_up(table: &[f32], width: i64, masked: bool) -> Vec<u8> {
     let rows = table.len() as u64 / width.unsigned_abs();
     let raw: Vec<u8> = table.iter().flat_map(|value| value.to_le_bytes()).collect();
@@ -84,11 +84,11 @@ pub(super) fn look_up(table: &[f32], width: i64, masked: bool) -> Vec<u8> {
 
 /// A model of several operators, of any version.
 pub(super) struct Network<'a> {
-    /// Each an operator, its domain, what it takes and what it gives.
+    /// Operator, domain, inputs and outputs of each node.
     pub(super) nodes: &'a [(&'a str, &'a str, &'a [&'a str], &'a [&'a str])],
-    /// Each a name, dimensions and values.
+    /// Name, dimensions and values of each initialiser.
     pub(super) weights: &'a [(&'a str, &'a [u64], &'a [f32])],
-    /// Weights in a file of their own: a name, how many, and the file.
+    /// Name, element count and file of each external initialiser.
     pub(super) elsewhere: &'a [(&'a str, u64, &'a str)],
     pub(super) inputs: &'a [(&'a str, Type)],
     pub(super) outputs: &'a [(&'a str, Type)],

@@ -1,4 +1,4 @@
-//! That threads with nothing to do do nothing.
+//! Tests that idle threads use no CPU.
 
 use std::{fs, time::Duration};
 
@@ -10,13 +10,13 @@ use super::{
     workshop::Workshop,
 };
 
-/// Pauses of 2 ms in which no thread may compute: enough for a spinning one to get a time slice. A freeze would use up a
-/// single long pause.
+/// Pauses of 2 ms in which no thread may use CPU: enough for a spinning one to get a time slice. A freeze would use up
+/// a single long pause.
 const PAUSES: usize = 100;
 
-/// How many threads of this process have a name that begins so, and the time that they have computed, in the system's
-/// ticks. The system keeps fifteen bytes of a name.
-fn at_work(name: &str) -> (usize, u64) {
+/// Returns the number of threads whose name starts with `name`, and their CPU time in ticks. Linux truncates names to
+/// fifteen bytes.
+fn cpu_usage(name: &str) -> (usize, u64) {
     let ticks = |task: fs::DirEntry| {
         let stat = fs::read_to_string(task.path().join("stat")).ok()?;
         let (head, rest) = stat.rsplit_once(')')?;
@@ -29,14 +29,14 @@ fn at_work(name: &str) -> (usize, u64) {
     tasks.filter_map(|task| ticks(task.ok()?)).fold((0, 0), |(count, sum), ticks| (count + 1, sum + ticks))
 }
 
-/// Waits until as many threads as this have names that begin so, and none of them computes any more.
+/// Waits until `count` threads have the prefix `name`, and none of them uses CPU.
 pub(crate) async fn until_idle(name: &str, count: usize) {
     let are_idle = async || {
-        let before = at_work(name);
+        let before = cpu_usage(name);
         for _ in 0..PAUSES {
             sleep(Duration::from_millis(2)).await;
         }
-        before.0 == count && at_work(name) == before
+        before.0 == count && cpu_usage(name) == before
     };
     eventually(&format!("{count} idle threads of {name}"), are_idle).await;
 }

@@ -1,4 +1,4 @@
-//! Sessions in processes of their own: this test binary once more, with real models.
+//! Tests of isolated sessions with real models. This test binary is also the child process.
 
 use std::{
     ffi::OsString,
@@ -63,9 +63,9 @@ impl Bench {
         Self { home, engine, _alive: alive }
     }
 
-    /// Another node says that this model ran when it died.
+    /// Simulates another node's report that the model was running when it crashed.
     fn suspect(&self, model: &str) {
-        self.engine.hear(&[(sha256(model), WireIsolation::default())]);
+        self.engine.apply_reports(&[(sha256(model), WireIsolation::default())]);
     }
 
     fn open(&self, model: &str) -> Box<dyn Session> {
@@ -77,7 +77,7 @@ impl Bench {
         self.engine.open(&models().join(model).join("1/model.onnx"), &options).unwrap().sessions
     }
 
-    /// Sessions that run in this process.
+    /// Counts the sessions in this process.
     fn here(&self) -> usize {
         let record = fs::read(self.home.path().join("runs")).unwrap();
         record.chunks(512).filter(|slot| slot[0] == 1).count()
@@ -102,7 +102,7 @@ fn floats(name: &str, values: &[f32]) -> Tensor {
 
 #[tokio::test]
 async fn sessions_move_while_they_serve_and_their_answers_stay_the_same() {
-    // One is opened as its file is, several are optimised once for all.
+    // A single session loads the file directly, whereas several share an optimised copy.
     for count in [1, 3] {
         let bench = Bench::new();
         let mut sessions = bench.open_several("test/mlp", count);
@@ -120,7 +120,7 @@ async fn sessions_move_while_they_serve_and_their_answers_stay_the_same() {
         bench.suspect("test/mlp");
         eventually("the sessions have moved", async || bench.here() == 0).await;
         are_the_same();
-        bench.engine.hear(&[]);
+        bench.engine.apply_reports(&[]);
         eventually("they are back", async || bench.here() == count).await;
         are_the_same();
     }
@@ -138,8 +138,8 @@ fn an_input_that_ends_its_process_is_told_and_the_next_one_is_answered() {
         let good = [whole("a", &[7, -9]), whole("b", &[2, 4])];
         assert_eq!(session.run(&good, &[0]), Ok(vec![whole("quotient", &[3, -2])]));
     }
-    // For good, whatever the others say from now on.
-    bench.engine.hear(&[]);
+    // The isolation is permanent, whatever other nodes report.
+    bench.engine.apply_reports(&[]);
     drop(session);
     bench.open("test/divide");
     assert_eq!(bench.here(), 0);
@@ -151,13 +151,13 @@ fn a_run_in_another_process_is_stopped_like_any_other() {
     bench.suspect("test/add-hangs");
     let mut session = bench.open("test/add-hangs");
     let stopper = session.stopper();
-    // In whichever order the two come.
+    // The stop may arrive before or during the run.
     let stops = thread::spawn(move || stopper.stop());
     assert_eq!(session.run(&[floats("a", &[3.0]), floats("b", &[4.0])], &[0]), Err(RunError::Stopped));
     stops.join().unwrap();
     session.stopper().reset();
-    let answer = session.run(&[floats("a", &[0.25]), floats("b", &[0.5])], &[0]);
-    assert_eq!(answer, Ok(vec![floats("sum", &[0.75])]));
+    let response = session.run(&[floats("a", &[0.25]), floats("b", &[0.5])], &[0]);
+    assert_eq!(response, Ok(vec![floats("sum", &[0.75])]));
 }
 
 #[test]

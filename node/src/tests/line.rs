@@ -1,4 +1,4 @@
-//! Line priority: the order in which work runs, and who gets it. No pause ends by time here.
+//! Tests of line priority: the run order, and which callers may use it. No pause times out here.
 
 use std::sync::Arc;
 
@@ -21,13 +21,13 @@ use crate::Node;
 const PART: u8 = 9;
 
 /// A node with one core, and the requests that are under way.
-struct Floor {
+struct Fixture {
     node: Arc<TestNode>,
     gate: Arc<LineGate>,
     calls: JoinSet<()>,
 }
 
-impl Floor {
+impl Fixture {
     async fn called_by(role: Role, workshop: &Workshop) -> Self {
         let start = |id| Node::with_engine(config(&workshop.models(), 1, 2), id, workshop.engine()).unwrap();
         let node = TestNode::called_by(role, start);
@@ -37,7 +37,8 @@ impl Floor {
         Self { node: Arc::new(node), gate, calls: JoinSet::new() }
     }
 
-    /// Sends a request that must succeed. With `has_member`, its params are those of a gateway that grants the priority.
+    /// Sends a request that must succeed. With `has_member`, its params are those of a gateway that grants line
+    /// priority.
     fn send(&mut self, request: Request, affinity: Option<&str>, has_member: bool) {
         let (node, mut call) = (Arc::clone(&self.node), request.outbound());
         call.context.affinity = affinity.map(str::to_owned);
@@ -77,41 +78,41 @@ async fn until_begun(workshop: &Workshop, count: usize) {
 async fn a_part_enters_a_full_queue_and_runs_before_every_priority() {
     let levels = "[queue]\npriority_levels = 3\n";
     let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("press/model.toml", levels)]);
-    let mut floor = Floor::called_by(Role::Gateway, &workshop).await;
-    floor.send(request("press", 1), None, false);
+    let mut fixture = Fixture::called_by(Role::Gateway, &workshop).await;
+    fixture.send(request("press", 1), None, false);
     until_begun(&workshop, 1).await;
     for (queued, input) in [(1, 2), (2, 3)] {
-        floor.send(request("press", input).priority(1), None, false);
-        floor.until_queued(queued).await;
+        fixture.send(request("press", input).priority(1), None, false);
+        fixture.until_queued(queued).await;
     }
-    assert_eq!(floor.node.send(request("press", 4).priority(1)).await.unwrap_err().code, FaultCode::Busy);
+    assert_eq!(fixture.node.send(request("press", 4).priority(1)).await.unwrap_err().code, FaultCode::Busy);
 
-    floor.inspect("press");
-    floor.until_queued(3).await;
+    fixture.inspect("press");
+    fixture.until_queued(3).await;
     workshop.release(4);
-    floor.calls.join_all().await;
+    fixture.calls.join_all().await;
     assert_eq!(workshop.order(), [1, PART, 2, 3]);
 }
 
 #[tokio::test]
 async fn another_model_pauses_until_the_part_is_done_and_says_so() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("texts/1/model.onnx", "echo")]);
-    let mut floor = Floor::called_by(Role::Gateway, &workshop).await;
-    let node = Arc::clone(&floor.node);
+    let mut fixture = Fixture::called_by(Role::Gateway, &workshop).await;
+    let node = Arc::clone(&fixture.node);
     let has_yielded = async |input| {
         node.send(request("texts", input)).await.unwrap().parameters.contains_key(YIELDED_PARAMETER)
     };
     assert!(!has_yielded(1).await);
 
-    floor.inspect("press");
+    fixture.inspect("press");
     until_begun(&workshop, 2).await;
     let (has_yielded, ()) = tokio::join!(has_yielded(2), async {
-        floor.until_paused().await;
+        fixture.until_paused().await;
         assert_eq!(workshop.order(), [1, PART]);
         workshop.release(1);
     });
     assert!(has_yielded);
-    floor.calls.join_all().await;
+    fixture.calls.join_all().await;
     assert_eq!(workshop.order(), [1, PART, 2]);
 }
 
@@ -125,14 +126,14 @@ async fn a_paused_request_frees_the_session_that_the_next_step_of_a_part_needs()
         ("cut/1/model.onnx", "hold"),
         ("weld/1/model.onnx", "echo"),
     ]);
-    let mut floor = Floor::called_by(Role::Gateway, &workshop).await;
-    floor.inspect("chain");
+    let mut fixture = Fixture::called_by(Role::Gateway, &workshop).await;
+    fixture.inspect("chain");
     until_begun(&workshop, 1).await;
-    floor.send(request("weld", 1), None, false);
-    floor.until_paused().await;
+    fixture.send(request("weld", 1), None, false);
+    fixture.until_paused().await;
 
     workshop.release(1);
-    floor.calls.join_all().await;
+    fixture.calls.join_all().await;
     assert_eq!(workshop.order(), [PART, 1, PART]);
 }
 
@@ -148,15 +149,15 @@ async fn only_a_member_of_this_release_can_ask_for_it() {
         (Role::Gateway, None, false, false),
     ] {
         let workshop = Workshop::with(&[("press/1/model.onnx", "hold")]);
-        let mut floor = Floor::called_by(role, &workshop).await;
-        floor.send(
+        let mut fixture = Fixture::called_by(role, &workshop).await;
+        fixture.send(
             request("press", 1).priority(1).parameter("line", Parameter::Bool(true)),
             affinity,
             has_member,
         );
         until_begun(&workshop, 1).await;
-        assert_eq!(floor.gate.reserved() > 0, is_granted, "{role} {affinity:?} {has_member}");
+        assert_eq!(fixture.gate.reserved() > 0, is_granted, "{role} {affinity:?} {has_member}");
         workshop.release(1);
-        floor.calls.join_all().await;
+        fixture.calls.join_all().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Versions that are loaded only when somebody else says so: what is opened is what was checked.
+//! Tests of the load check: only the files that were checked are opened.
 
 use std::{
     fs,
@@ -20,8 +20,8 @@ use crate::ModelControl;
 
 const PRESS: &str = "press/1/model.onnx";
 
-/// A node that looks at its repository only when it is told to, and asks this of each file before it is loaded.
-fn floor(
+/// Starts a node, by default under explicit control, that checks each model file with `may_be_loaded`.
+fn start_node(
     workshop: &Workshop,
     control: Option<ModelControl>,
     may_be_loaded: impl Fn(&str) -> bool + Send + Sync + 'static,
@@ -44,7 +44,7 @@ fn x() -> Request {
 async fn a_file_that_is_overwritten_between_its_check_and_its_use_does_not_serve() {
     let workshop = Workshop::with(&[(PRESS, "echo")]);
     let file = workshop.models().join(PRESS);
-    let (fixture, _) = floor(&workshop, None, move |text| {
+    let (fixture, _) = start_node(&workshop, None, move |text| {
         let is_signed = text == "echo";
         fs::write(&file, "panic").unwrap();
         is_signed
@@ -58,7 +58,7 @@ async fn a_file_that_is_overwritten_between_its_check_and_its_use_does_not_serve
 #[tokio::test]
 async fn a_file_that_was_exchanged_for_a_moment_is_opened_again() {
     let workshop = Workshop::with(&[(PRESS, "hold to open")]);
-    let (fixture, _) = floor(&workshop, None, |text| text == "hold to open");
+    let (fixture, _) = start_node(&workshop, None, |text| text == "hold to open");
     eventually("the first opening", async || workshop.opening() == 1).await;
     workshop.put(PRESS, "fail");
     workshop.put(PRESS, "hold to open");
@@ -76,7 +76,7 @@ async fn what_was_refused_is_loaded_when_the_check_says_something_else() {
         let workshop = Workshop::with(&[(PRESS, "echo")]);
         let is_trusted = Arc::new(AtomicBool::new(false));
         let now = Arc::clone(&is_trusted);
-        let (fixture, check) = floor(&workshop, control, move |_| now.load(Ordering::Acquire));
+        let (fixture, check) = start_node(&workshop, control, move |_| now.load(Ordering::Acquire));
         fixture.ready().await;
         fixture.until("press", ModelState::Unavailable).await;
         is_trusted.store(true, Ordering::Release);

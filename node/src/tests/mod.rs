@@ -1,4 +1,4 @@
-//! Stories of a node: a real mesh over loopback, and either ONNX Runtime or an engine that does as the test says.
+//! Tests of a whole node: a real mesh over loopback, and either ONNX Runtime or a mock engine.
 
 #![allow(clippy::duplicate_mod, reason = "the same stories are told of two ways to call a node")]
 
@@ -30,7 +30,7 @@ mod workshop;
 
 mod stories;
 
-// The same once more, with calls that come from the node's own process: their test's name tells the floor so.
+// The same tests with in-process calls, which `TestNode` selects by the test's name.
 #[path = "batching.rs"]
 mod batching_in_process;
 #[path = "deadlines.rs"]

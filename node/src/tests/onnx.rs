@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{Node, NodeConfig, NodeError};
 
-/// The library: the one that this machine has, else the pinned one.
+/// Returns the installed ONNX Runtime library, or else the pinned one.
 pub(crate) fn library() -> PathBuf {
     static LIBRARY: Prerequisite<PathBuf> = Prerequisite::new(|| {
         let found = library::ensure(None, &mut |line| println!("{line}"));
@@ -43,7 +43,7 @@ fn floats(value: &Value) -> Vec<f32> {
     serde_json::from_value(value.clone()).unwrap()
 }
 
-async fn floor(directory: &str) -> TestNode {
+async fn start_node(directory: &str) -> TestNode {
     let config = NodeConfig { library: library(), ..config(&models().join(directory), 2, 64) };
     let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
     fixture.ready().await;
@@ -56,11 +56,14 @@ fn add(a: &[f32], b: &[f32]) -> Request {
 
 #[tokio::test]
 async fn add_adds() {
-    let fixture = floor("repository").await;
+    let fixture = start_node("repository").await;
     for case in samples("add.json")["cases"].as_array().unwrap() {
-        let answer = fixture.send(add(&floats(&case["a"]), &floats(&case["b"]))).await.unwrap();
-        assert_eq!(answer.floats("sum"), floats(&case["sum"]));
-        assert_eq!((answer.report.load.running, answer.report.load.slots, answer.report.attempts), (0, 2, 1));
+        let response = fixture.send(add(&floats(&case["a"]), &floats(&case["b"]))).await.unwrap();
+        assert_eq!(response.floats("sum"), floats(&case["sum"]));
+        assert_eq!(
+            (response.report.load.running, response.report.load.slots, response.report.attempts),
+            (0, 2, 1)
+        );
     }
     let info = fixture.state("add", 1);
     let spec = |name: &str| TensorSpec { name: name.to_owned(), datatype: Datatype::Fp32, shape: vec![-1] };
@@ -70,7 +73,7 @@ async fn add_adds() {
 
 #[tokio::test]
 async fn the_sample_parts_are_judged_as_their_model_judged_them() {
-    let fixture = floor("repository").await;
+    let fixture = start_node("repository").await;
     let labels = samples("surface-defects/labels.json");
     let pixels = fs::read(models().join("samples/surface-defects/images.u8")).unwrap();
     let image: Vec<f32> = pixels.iter().map(|grey| f32::from(*grey) / 255.0).collect();
@@ -82,26 +85,26 @@ async fn the_sample_parts_are_judged_as_their_model_judged_them() {
         classes[best].clone()
     };
     let request = Request::of("surface-defects").floats("image", &[100, 1, 64, 64], &image);
-    let answer = fixture.send(request).await.unwrap();
-    let batch: Vec<_> = answer.floats("probabilities").chunks(5).map(judge).collect();
+    let response = fixture.send(request).await.unwrap();
+    let batch: Vec<_> = response.floats("probabilities").chunks(5).map(judge).collect();
     assert!(batch.iter().eq(expected.iter().copied()), "{batch:?}");
     for (one, expected) in image.chunks(64 * 64).zip(&expected) {
         let request = Request::of("surface-defects").floats("image", &[1, 1, 64, 64], one);
-        let answer = fixture.send(request).await.unwrap();
-        assert_eq!(judge(&answer.floats("probabilities")), **expected);
+        let response = fixture.send(request).await.unwrap();
+        assert_eq!(judge(&response.floats("probabilities")), **expected);
     }
 }
 
 #[tokio::test]
 async fn the_sample_bearings_are_judged_as_their_model_judged_them() {
-    let fixture = floor("repository").await;
+    let fixture = start_node("repository").await;
     let rows = samples("vibration-anomaly/rows.json");
     for row in rows["rows"].as_array().unwrap() {
         let request =
             Request::of("vibration-anomaly").floats("features", &[1, 16], &floats(&row["features"]));
-        let answer = fixture.send(request.output("anomalous")).await.unwrap();
-        assert_eq!(answer.outputs.len(), 1, "only what was asked for comes");
-        assert_eq!(answer.outputs["anomalous"].bytes[0] == 1, row["expected"]);
+        let response = fixture.send(request.output("anomalous")).await.unwrap();
+        assert_eq!(response.outputs.len(), 1, "only what was asked for comes");
+        assert_eq!(response.outputs["anomalous"].bytes[0] == 1, row["expected"]);
     }
 }
 
@@ -127,21 +130,21 @@ fn echoed() -> Vec<(&'static str, Datatype, Vec<u8>)> {
 
 #[tokio::test]
 async fn every_datatype_comes_back_as_it_went() {
-    let fixture = floor("test").await;
+    let fixture = start_node("test").await;
     let request = echoed().into_iter().fold(Request::of("echo"), |request, (name, datatype, bytes)| {
         request.input(&format!("in_{name}"), datatype, &[2], bytes)
     });
-    let answer = fixture.send(request).await.unwrap();
+    let response = fixture.send(request).await.unwrap();
     for (name, datatype, bytes) in echoed() {
-        let output = &answer.outputs[&format!("out_{name}")];
+        let output = &response.outputs[&format!("out_{name}")];
         assert_eq!((output.datatype, output.shape.dims()), (datatype, &[2_u64][..]), "{name}");
         assert_eq!(output.bytes, bytes, "{name}");
     }
     let empty = echoed().into_iter().fold(Request::of("echo"), |request, (name, datatype, _)| {
         request.input(&format!("in_{name}"), datatype, &[0], Bytes::new())
     });
-    let answer = fixture.send(empty).await.unwrap();
-    assert!(answer.outputs.len() == 13 && answer.outputs.values().all(|output| output.bytes.is_empty()));
+    let response = fixture.send(empty).await.unwrap();
+    assert!(response.outputs.len() == 13 && response.outputs.values().all(|output| output.bytes.is_empty()));
 }
 
 #[tokio::test]
@@ -164,7 +167,7 @@ async fn tensors_that_lie_askew_are_copied_and_run_all_the_same() {
     let straight = session.run(&straight, &wanted).unwrap();
     assert_eq!(straight, session.run(&askew, &wanted).unwrap());
 
-    // A payload without a byte lies nowhere at all.
+    // An empty payload has no allocation.
     let names = session_order(session.signature().inputs.as_slice()).into_iter();
     let nothing = |(name, datatype, _): (String, Datatype, Vec<u8>)| {
         Tensor::new(name, datatype, vec![0], Default::default()).unwrap()
@@ -214,7 +217,7 @@ fn session_order(specs: &[TensorSpec]) -> Vec<(String, Datatype, Vec<u8>)> {
 
 #[tokio::test]
 async fn what_does_not_fit_the_model_is_refused_before_it_runs_and_the_node_serves_on() {
-    let fixture = floor("repository").await;
+    let fixture = start_node("repository").await;
     let one = [1.0_f32];
     let wrong = [
         (add(&one, &one).floats("c", &[1], &one), "no input \"c\""),
@@ -231,7 +234,7 @@ async fn what_does_not_fit_the_model_is_refused_before_it_runs_and_the_node_serv
         assert_eq!((fault.code, fault.executed), (FaultCode::InvalidParams, Executed::No));
         assert!(fault.message.contains(words), "{fault}");
     }
-    // The file does not say that both have one length: only the run can find that.
+    // The model does not declare that both lengths are equal, so only the run detects the mismatch.
     let fault = fixture.send(add(&[1.0, 2.0], &[1.0, 2.0, 3.0])).await.unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::InferenceFailed, Executed::Yes));
     assert!(fault.message.contains("add failed on this input"), "{fault}");
@@ -240,7 +243,7 @@ async fn what_does_not_fit_the_model_is_refused_before_it_runs_and_the_node_serv
 
 #[tokio::test]
 async fn a_file_that_is_no_model_is_listed_and_leaves_the_node_serving() {
-    let fixture = floor("test").await;
+    let fixture = start_node("test").await;
     let broken = fixture.state("broken", 1);
     assert_eq!(broken.state, ModelState::Unavailable);
     let reason = broken.reason.unwrap();
@@ -304,9 +307,9 @@ async fn a_classifier_of_scikit_learn_gives_its_scores_as_it_was_exported() {
     let warnings = &info.engine.as_ref().unwrap().warnings;
     assert!(warnings.iter().any(|warning| warning.contains("ZipMap")), "{warnings:?}");
     let rows = [0.1, 0.7, 0.2, 0.9, 0.0, 0.1];
-    let answer = fixture.send(Request::of("iris").floats("x", &[2, 3], &rows)).await.unwrap();
+    let response = fixture.send(Request::of("iris").floats("x", &[2, 3], &rows)).await.unwrap();
     assert_eq!(
-        (answer.outputs["scores"].shape.dims(), answer.floats("scores")),
+        (response.outputs["scores"].shape.dims(), response.floats("scores")),
         (&[2, 3][..], rows.to_vec())
     );
 }

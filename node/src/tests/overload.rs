@@ -1,4 +1,4 @@
-//! What a node does when there is more to do than it can: who has to go, and what it is told.
+//! Tests of load shedding: which calls are shed, and with which fault.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{
 
 const LEVELS: &str = "[queue]\npriority_levels = 3\n";
 
-async fn floor(workshop: &Workshop, queue_max: usize) -> Arc<TestNode> {
+async fn start_node(workshop: &Workshop, queue_max: usize) -> Arc<TestNode> {
     let fixture = TestNode::with_engine(config(&workshop.models(), 1, queue_max), workshop.engine());
     fixture.ready().await;
     Arc::new(fixture)
@@ -26,7 +26,7 @@ fn x(model: &str, priority: u8) -> Request {
 #[tokio::test]
 async fn a_full_node_sends_the_newest_of_the_lowest_priority_away_for_a_higher_one() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("press/model.toml", LEVELS)]);
-    let fixture = floor(&workshop, 3).await;
+    let fixture = start_node(&workshop, 3).await;
     let mut calls = JoinSet::new();
     let mut send = |name: &'static str, priority| {
         let fixture = Arc::clone(&fixture);
@@ -51,7 +51,7 @@ async fn a_full_node_sends_the_newest_of_the_lowest_priority_away_for_a_higher_o
 
     workshop.release(9);
     let mut answered: Vec<_> =
-        calls.join_all().await.into_iter().map(|(name, answer)| (name, answer.is_ok())).collect();
+        calls.join_all().await.into_iter().map(|(name, response)| (name, response.is_ok())).collect();
     answered.sort_unstable();
     assert_eq!(answered, [("middle", true), ("old", true), ("runs", true), ("urgent", true)]);
     assert!(fixture.node.finished(PATIENCE).await);
@@ -67,7 +67,7 @@ async fn a_model_whose_own_queue_is_full_sends_away_its_own_and_nobody_elses() {
         ("weld/1/model.onnx", "hold"),
         ("weld/model.toml", LEVELS),
     ]);
-    let fixture = floor(&workshop, 9).await;
+    let fixture = start_node(&workshop, 9).await;
     let mut calls = JoinSet::new();
     let mut send = |name: &'static str, model: &'static str, priority| {
         let fixture = Arc::clone(&fixture);
@@ -84,6 +84,6 @@ async fn a_model_whose_own_queue_is_full_sends_away_its_own_and_nobody_elses() {
     let (name, shed) = calls.join_next().await.unwrap().unwrap();
     assert_eq!((name, shed.unwrap_err().code), ("press waits", FaultCode::Busy));
     workshop.release(9);
-    assert!(calls.join_all().await.into_iter().all(|(_, answer)| answer.is_ok()));
+    assert!(calls.join_all().await.into_iter().all(|(_, response)| response.is_ok()));
     assert_eq!(workshop.begun(), 4);
 }

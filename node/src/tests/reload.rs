@@ -1,4 +1,4 @@
-//! What a node does when its repository changes, and with models that are loaded when somebody asks for them.
+//! Tests of hot reload and on-demand loading.
 
 use std::{
     fs,
@@ -23,7 +23,7 @@ fn watch() -> ModelControl {
     ModelControl::Watch { settle: Duration::from_millis(20) }
 }
 
-async fn floor_with(workshop: &Workshop, change: impl FnOnce(&mut NodeConfig)) -> TestNode {
+async fn start_node_with(workshop: &Workshop, change: impl FnOnce(&mut NodeConfig)) -> TestNode {
     let mut config = config(&workshop.models(), 2, 64);
     config.control = watch();
     change(&mut config);
@@ -40,7 +40,7 @@ fn on_demand(config: &mut NodeConfig) {
     config.on_demand = true;
 }
 
-/// The versions of a model that are listed, and how they are.
+/// Returns a model's listed versions and their states.
 fn listed(fixture: &TestNode, model: &str) -> Vec<(u64, ModelState)> {
     let of = |info: &ModelInfo| info.name.as_str() == model;
     fixture.node.models().iter().filter(|info| of(info)).map(|info| (info.version.0, info.state)).collect()
@@ -56,7 +56,7 @@ const UNAVAILABLE: ModelState = ModelState::Unavailable;
 #[tokio::test]
 async fn a_new_version_takes_over_under_load_without_an_error() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
-    let fixture = Arc::new(floor_with(&workshop, |_| ()).await);
+    let fixture = Arc::new(start_node_with(&workshop, |_| ()).await);
     let stop = Arc::new(AtomicBool::new(false));
     let answered = Arc::new(AtomicUsize::new(0));
     let mut callers = JoinSet::new();
@@ -70,8 +70,8 @@ async fn a_new_version_takes_over_under_load_without_an_error() {
             while !is_last {
                 // One call begins after the stop: the one before may have waited for an older version all along.
                 is_last = stop.load(Ordering::Acquire);
-                let answer = fixture.send(x("press")).await.expect("every call is answered");
-                versions.push(answer.version.0);
+                let response = fixture.send(x("press")).await.expect("every call is answered");
+                versions.push(response.version.0);
                 answered.fetch_add(1, Ordering::AcqRel);
             }
             versions
@@ -102,7 +102,7 @@ async fn a_new_version_takes_over_under_load_without_an_error() {
 #[tokio::test]
 async fn a_version_that_does_not_load_leaves_the_old_one_and_says_why() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
-    let fixture = floor_with(&workshop, |_| ()).await;
+    let fixture = start_node_with(&workshop, |_| ()).await;
     workshop.put("press/2/model.onnx", "scrap");
     until_listed(&fixture, "press", &[(1, READY), (2, UNAVAILABLE)]).await;
     assert!(fixture.state("press", 2).reason.unwrap().contains("not an ONNX model"));
@@ -121,7 +121,7 @@ async fn a_version_that_does_not_load_leaves_the_old_one_and_says_why() {
 #[tokio::test]
 async fn a_start_with_a_broken_newest_version_serves_the_one_before() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo"), ("press/2/model.onnx", "scrap")]);
-    let fixture = floor_with(&workshop, |_| ()).await;
+    let fixture = start_node_with(&workshop, |_| ()).await;
     assert_eq!(listed(&fixture, "press"), [(1, READY), (2, UNAVAILABLE)]);
     assert_eq!(fixture.send(x("press")).await.unwrap().version, ModelVersion(1));
 }
@@ -129,7 +129,7 @@ async fn a_start_with_a_broken_newest_version_serves_the_one_before() {
 #[tokio::test]
 async fn what_is_removed_serves_no_longer_and_what_comes_serves() {
     let workshop = Workshop::with(&[("press.onnx", "echo")]);
-    let fixture = floor_with(&workshop, |_| ()).await;
+    let fixture = start_node_with(&workshop, |_| ()).await;
     workshop.put("weld/1/model.onnx", "echo");
     until_listed(&fixture, "weld", &[(1, READY)]).await;
     fs::remove_file(workshop.models().join("press.onnx")).unwrap();
@@ -143,7 +143,7 @@ async fn a_repository_that_goes_leaves_what_is_loaded_and_is_followed_when_it_is
     let poll = ModelControl::Poll { every: Duration::from_millis(20) };
     for control in [watch(), poll] {
         let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
-        let fixture = floor_with(&workshop, |config| config.control = control).await;
+        let fixture = start_node_with(&workshop, |config| config.control = control).await;
         let models = workshop.models();
         let away = workshop.models().with_extension("away");
         fs::rename(&models, &away).unwrap();
@@ -160,14 +160,14 @@ async fn a_repository_that_goes_leaves_what_is_loaded_and_is_followed_when_it_is
 #[tokio::test]
 async fn a_change_of_the_settings_loads_anew_and_chooses_anew() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo"), ("press/2/model.onnx", "echo")]);
-    let fixture = floor_with(&workshop, |_| ()).await;
+    let fixture = start_node_with(&workshop, |_| ()).await;
     assert_eq!(listed(&fixture, "press"), [(2, READY)]);
     workshop.put("press/model.toml", "versions = \"all\"\n");
     until_listed(&fixture, "press", &[(1, READY), (2, READY)]).await;
     workshop.put("press/model.toml", "versions = [1]\n[instances]\ncount = 3\n");
     until_listed(&fixture, "press", &[(1, READY)]).await;
     eventually("its instances", async || fixture.state("press", 1).slots == 3).await;
-    // Whole: a look at the file while it is empty would let version 2 take over.
+    // Replaced atomically: a scan of the empty file would let version 2 take over.
     workshop.put("press/.part", "verions = [2]\n");
     fs::rename(workshop.models().join("press/.part"), workshop.models().join("press/model.toml")).unwrap();
     let note = || fixture.state("press", 1).reason.unwrap_or_default();
@@ -179,7 +179,7 @@ async fn a_change_of_the_settings_loads_anew_and_chooses_anew() {
 async fn a_repository_can_be_looked_at_again_and_again() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     let poll = ModelControl::Poll { every: Duration::from_millis(20) };
-    let fixture = floor_with(&workshop, |config| config.control = poll).await;
+    let fixture = start_node_with(&workshop, |config| config.control = poll).await;
     workshop.put("press/2/model.onnx", "echo");
     until_listed(&fixture, "press", &[(2, READY)]).await;
     let opened = workshop.opened();
@@ -198,7 +198,7 @@ async fn with_explicit_control_only_what_is_asked_for_is_loaded() {
     ];
     let workshop = Workshop::with(&models);
     let load = Some(vec!["press".parse().unwrap(), "lathe".parse().unwrap()]);
-    let fixture = floor_with(&workshop, |config| config.control = ModelControl::Explicit { load }).await;
+    let fixture = start_node_with(&workshop, |config| config.control = ModelControl::Explicit { load }).await;
     assert_eq!(listed(&fixture, "press"), [(1, READY)]);
     assert_eq!(listed(&fixture, "weld"), [(3, UNAVAILABLE)]);
     assert!(fixture.state("weld", 3).reason.unwrap().contains("on request only"));
@@ -220,7 +220,7 @@ async fn with_explicit_control_only_what_is_asked_for_is_loaded() {
 #[tokio::test]
 async fn what_was_unloaded_on_request_stays_out_until_its_files_change() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo"), ("press/2/model.onnx", "echo")]);
-    let fixture = floor_with(&workshop, |_| ()).await;
+    let fixture = start_node_with(&workshop, |_| ()).await;
     fixture.unload("press").await.unwrap();
     workshop.put("weld.onnx", "echo");
     until_listed(&fixture, "weld", &[(1, READY)]).await;
@@ -232,7 +232,7 @@ async fn what_was_unloaded_on_request_stays_out_until_its_files_change() {
 #[tokio::test]
 async fn the_first_request_loads_its_model_and_waits_for_it() {
     let workshop = Workshop::with(&[("press.onnx", "hold to open"), ("weld.onnx", "scrap")]);
-    let fixture = floor_with(&workshop, |config| {
+    let fixture = start_node_with(&workshop, |config| {
         on_demand(config);
         config.sessions = std::num::NonZeroUsize::MIN;
     })
@@ -264,12 +264,12 @@ async fn the_first_request_loads_its_model_and_waits_for_it() {
 #[tokio::test]
 async fn calls_of_a_version_that_cannot_be_loaded_go_on_to_the_one_that_serves() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo"), ("press/2/model.onnx", "scrap")]);
-    let fixture = floor_with(&workshop, on_demand).await;
+    let fixture = start_node_with(&workshop, on_demand).await;
     let named = fixture.send(x("press").version(2));
     let (named, first, second) = join!(named, fixture.send(x("press")), fixture.send(x("press")));
     let named = named.unwrap_err();
     assert_eq!((named.code, named.executed), (FaultCode::ModelUnavailable, Executed::No));
-    assert_eq!([first, second].map(|answer| answer.unwrap().version), [ModelVersion(1); 2]);
+    assert_eq!([first, second].map(|response| response.unwrap().version), [ModelVersion(1); 2]);
     assert_eq!(workshop.opened(), fixture.state("press", 1).slots as usize);
 
     // A call that found nothing loaded a moment before the load ended.
@@ -282,7 +282,7 @@ async fn calls_of_a_version_that_cannot_be_loaded_go_on_to_the_one_that_serves()
 async fn a_call_whose_caller_went_away_waits_for_no_model() {
     let workshop =
         Workshop::with(&[("press.onnx", "hold to open"), ("weld.onnx", "echo"), ("saw.onnx", "echo")]);
-    let fixture = floor_with(&workshop, |config| {
+    let fixture = start_node_with(&workshop, |config| {
         on_demand(config);
         config.sessions = std::num::NonZeroUsize::MIN;
     })
@@ -291,19 +291,19 @@ async fn a_call_whose_caller_went_away_waits_for_no_model() {
     let waiting = || service.node_state.pending_loads.as_ref().unwrap().waiting();
     let mut press = Box::pin(fixture.send(x("press")));
     tokio::select! {
-        answer = &mut press => panic!("{answer:?}"),
+        response = &mut press => panic!("{response:?}"),
         () = eventually("the loading", async || workshop.opening() == 1) => {}
     }
     let mut weld = Box::pin(fixture.send(x("weld").within(Duration::from_secs(3600))));
     tokio::select! {
-        answer = &mut weld => panic!("{answer:?}"),
+        response = &mut weld => panic!("{response:?}"),
         () = eventually("both wait for the load", async || waiting() == 2) => {}
     }
     drop(weld);
     eventually("one waits for the load", async || waiting() == 1).await;
     workshop.release(1);
     press.await.unwrap();
-    // After the order for weld: nobody waited for that any more.
+    // This load follows the command for weld, which is skipped because its call was cancelled.
     fixture.send(x("saw")).await.unwrap();
     assert_eq!((listed(&fixture, "weld"), workshop.opened()), (vec![(1, UNAVAILABLE)], 2));
     fixture.send(x("weld")).await.unwrap();
@@ -312,14 +312,14 @@ async fn a_call_whose_caller_went_away_waits_for_no_model() {
 #[tokio::test]
 async fn a_node_that_leaves_keeps_no_call_waiting_for_a_model() {
     let workshop = Workshop::with(&[("press.onnx", "hold to open")]);
-    let fixture = floor_with(&workshop, on_demand).await;
+    let fixture = start_node_with(&workshop, on_demand).await;
     let leaving = async {
         eventually("the loading", async || workshop.opening() == 1).await;
         fixture.node.drain();
     };
-    let (told, ()) = join!(fixture.send(x("press")), leaving);
-    let told = told.unwrap_err();
-    assert_eq!((told.code, told.executed), (FaultCode::Draining, Executed::No));
+    let (fault, ()) = join!(fixture.send(x("press")), leaving);
+    let fault = fault.unwrap_err();
+    assert_eq!((fault.code, fault.executed), (FaultCode::Draining, Executed::No));
     workshop.release(2);
 }
 
@@ -328,29 +328,29 @@ async fn a_node_ends_when_who_hands_calls_on_has_let_go_of_it() {
     let workshop = Workshop::with(&[("press.onnx", "echo")]);
     let id = NodeId::from_bytes([1; 16]);
     let node = Node::with_engine(config(&workshop.models(), 1, 9), id, workshop.engine()).unwrap();
-    // As the loader does, with calls that waited for a model.
+    // Hold the state, as the loader does when it dispatches parked calls.
     let node_state = Arc::clone(&node.service().node_state);
     let ending = std::thread::spawn(move || drop(node));
     eventually("the last handle's end", async || Arc::strong_count(&node_state) == 1).await;
-    // Waits for nobody: the loader would wait for itself.
+    // This drop must not block, or the loader would deadlock.
     drop(node_state);
     ending.join().unwrap();
-    assert!(workshop.is_left());
+    assert!(workshop.is_released());
 }
 
 #[tokio::test]
 async fn models_that_nobody_asks_for_make_room() {
     let text = "echo";
     let workshop = Workshop::with(&[("press.onnx", text), ("weld.onnx", text), ("saw.onnx", "hold")]);
-    // Each takes twice its file: two of them fit, but not three.
-    let fixture = floor_with(&workshop, |config| {
+    // Each model counts as twice its file size, so two fit but not three.
+    let fixture = start_node_with(&workshop, |config| {
         on_demand(config);
         config.memory_max = Some(4 * text.len() as u64);
     })
     .await;
     fixture.send(x("press")).await.unwrap();
     fixture.send(x("weld")).await.unwrap();
-    // Uses are told apart by milliseconds.
+    // The time of last use has millisecond resolution.
     tokio::time::sleep(Duration::from_millis(5)).await;
     fixture.send(x("press")).await.unwrap();
     let running = async {
@@ -372,7 +372,7 @@ async fn models_that_nobody_asks_for_make_room() {
 #[tokio::test]
 async fn a_model_that_cannot_fit_is_refused_and_asked_for_again() {
     let workshop = Workshop::with(&[("press.onnx", "echo")]);
-    let fixture = floor_with(&workshop, |config| {
+    let fixture = start_node_with(&workshop, |config| {
         on_demand(config);
         config.memory_max = Some(3);
     })
@@ -395,5 +395,5 @@ async fn the_end_of_a_node_waits_for_who_looks_after_its_repository() {
     let node = crate::Node::with_engine(config, id, workshop.engine()).unwrap();
     eventually("the scan", async || node.ready()).await;
     drop(node);
-    assert!(workshop.is_left());
+    assert!(workshop.is_released());
 }

@@ -1,4 +1,4 @@
-//! New versions that prove themselves beside the one before.
+//! Tests of canary rollouts.
 
 use std::{fs, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{ModelControl, RolloutWord};
 const READY: ModelState = ModelState::Ready;
 const UNAVAILABLE: ModelState = ModelState::Unavailable;
 
-async fn floor(workshop: &Workshop) -> TestNode {
+async fn start_node(workshop: &Workshop) -> TestNode {
     let mut config = config(&workshop.models(), 2, 64);
     config.control = ModelControl::Watch { settle: Duration::from_millis(20) };
     config.rollouts = Some(workshop.models().join(".rollouts.json"));
@@ -27,7 +27,7 @@ async fn floor(workshop: &Workshop) -> TestNode {
     fixture
 }
 
-/// Puts a version there whole: no look finds half of it.
+/// Adds a version atomically, so that no scan sees it half written.
 fn put(workshop: &Workshop, version: u64, does: &str, others: &[(&str, &str)]) {
     workshop.put("press/.part/model.onnx", does);
     others.iter().for_each(|(file, text)| workshop.put(&format!("press/.part/{file}"), text));
@@ -40,7 +40,7 @@ fn listed(fixture: &TestNode) -> Vec<(u64, ModelState)> {
     fixture.node.models().iter().filter(|info| of(info)).map(|info| (info.version.0, info.state)).collect()
 }
 
-/// Calls the model, each call answered, until its versions are as wanted; gives which ones answered.
+/// Calls the model, which must always succeed, until its versions match `wanted`. Returns the versions that responded.
 async fn call_until(fixture: &TestNode, wanted: &[(u64, ModelState)]) -> Vec<u64> {
     let mut versions = Vec::new();
     eventually(&format!("{wanted:?}"), async || {
@@ -49,8 +49,8 @@ async fn call_until(fixture: &TestNode, wanted: &[(u64, ModelState)]) -> Vec<u64
             if listed(fixture) == wanted {
                 return Ok(());
             }
-            let answer = fixture.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
-            versions.push(answer.expect("every call is answered").version.0);
+            let response = fixture.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
+            versions.push(response.expect("every call is answered").version.0);
         }
         Err(format!("{:?}", listed(fixture)))
     })
@@ -58,16 +58,16 @@ async fn call_until(fixture: &TestNode, wanted: &[(u64, ModelState)]) -> Vec<u64
     versions
 }
 
-async fn ask(fixture: &TestNode, order: Option<RolloutOrder>) -> RolloutResult {
+async fn rollout_command(fixture: &TestNode, order: Option<RolloutOrder>) -> RolloutResult {
     let params = RolloutParams { model: Some("press".parse().unwrap()), order };
     let reply = fixture.call(Outbound::new(method::MODELS_ROLLOUT, params)).await.unwrap();
     decode_part(&reply.result).unwrap()
 }
 
-/// What a node says where the version went back that is told of here.
-fn back(told: RolloutInfo) -> RolloutWord {
+/// Builds another node's report that this rollout was rolled back.
+fn rollback_report(reported: RolloutInfo) -> RolloutWord {
     let reason = Some("it fails there".to_owned());
-    let info = RolloutInfo { state: RolloutState::Back, at_ms: 7, reason, ..told };
+    let info = RolloutInfo { state: RolloutState::Back, at_ms: 7, reason, ..reported };
     let name = "press".parse().unwrap();
     RolloutWord { member: "weld".to_owned(), name, version: ModelVersion(2), info }
 }
@@ -76,33 +76,33 @@ fn back(told: RolloutInfo) -> RolloutWord {
 async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_person_wants_it() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"50% 1h, 100%\"");
-    let running = floor(&workshop).await;
+    let running = start_node(&workshop).await;
     put(&workshop, 2, "fail", &[]);
     let versions = call_until(&running, &[(1, READY), (2, UNAVAILABLE)]).await;
     assert!(versions.iter().all(|version| *version == 1));
     let reason = running.state("press", 2).reason.unwrap();
     assert!(reason.starts_with("rolled back to version 1") && reason.contains("it always fails"), "{reason}");
-    let told = running.state("press", 2).engine.unwrap().rollout.unwrap();
-    assert_eq!((told.state, told.from), (RolloutState::Back, ModelVersion(1)));
+    let reported = running.state("press", 2).engine.unwrap().rollout.unwrap();
+    assert_eq!((reported.state, reported.from), (RolloutState::Back, ModelVersion(1)));
     drop(running);
 
-    let again = floor(&workshop).await;
+    let again = start_node(&workshop).await;
     assert_eq!(listed(&again), [(1, READY), (2, UNAVAILABLE)], "also after a restart");
-    ask(&again, Some(RolloutOrder::Promote)).await;
+    rollout_command(&again, Some(RolloutOrder::Promote)).await;
     eventually("the version that a person wants", async || listed(&again) == [(2, READY)]).await;
-    assert_eq!(ask(&again, None).await.rollouts[0].state, RolloutState::Proved);
+    assert_eq!(rollout_command(&again, None).await.rollouts[0].state, RolloutState::Proved);
 }
 
 #[tokio::test]
 async fn a_good_version_takes_over_step_by_step_and_copies_of_calls_are_answered_by_nobody() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"shadow 1ms, 50% 1ms, 100% 1ms\"");
-    let fixture = floor(&workshop).await;
+    let fixture = start_node(&workshop).await;
     put(&workshop, 2, "echo", &[]);
     let versions = call_until(&fixture, &[(2, READY)]).await;
     assert_eq!(versions.first(), Some(&1));
     assert!(versions.contains(&2), "{versions:?}");
-    // One that comes without a word takes over at once.
+    // A version without a `rollout` setting takes over at once.
     put(&workshop, 3, "echo", &[("model.toml", "")]);
     eventually("the next one", async || listed(&fixture) == [(3, READY)]).await;
 }
@@ -111,11 +111,11 @@ async fn a_good_version_takes_over_step_by_step_and_copies_of_calls_are_answered
 async fn what_another_node_has_decided_holds_here() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"10%\"");
-    let fixture = floor(&workshop).await;
+    let fixture = start_node(&workshop).await;
     fixture.node.rollouts_elsewhere(&[], &[]);
     put(&workshop, 2, "echo", &[]);
     eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
-    let rollout = ask(&fixture, None).await.rollouts.remove(0);
+    let rollout = rollout_command(&fixture, None).await.rollouts.remove(0);
     assert_eq!(
         (rollout.state, rollout.step.as_str()),
         (RolloutState::Running, ""),
@@ -123,7 +123,7 @@ async fn what_another_node_has_decided_holds_here() {
     );
 
     let running = fixture.state("press", 2).engine.unwrap().rollout.unwrap();
-    fixture.node.rollouts_elsewhere(&[back(running)], &[]);
+    fixture.node.rollouts_elsewhere(&[rollback_report(running)], &[]);
     eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
 }
 
@@ -131,21 +131,21 @@ async fn what_another_node_has_decided_holds_here() {
 async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"100% 1ms\"");
-    let first = floor(&workshop).await;
+    let first = start_node(&workshop).await;
     put(&workshop, 2, "echo", &[]);
     call_until(&first, &[(2, READY)]).await;
-    let told = first.state("press", 2).engine.unwrap().rollout.unwrap();
-    assert_eq!(told.state, RolloutState::Proved);
-    first.node.rollouts_elsewhere(&[back(told.clone())], &[]);
+    let reported = first.state("press", 2).engine.unwrap().rollout.unwrap();
+    assert_eq!(reported.state, RolloutState::Proved);
+    first.node.rollouts_elsewhere(&[rollback_report(reported.clone())], &[]);
     eventually("the version before", async || listed(&first) == [(1, READY), (2, UNAVAILABLE)]).await;
     drop(first);
 
-    // A node that has seen nothing of all that.
+    // Simulate a node without rollout history.
     fs::remove_file(workshop.models().join(".rollouts.json")).unwrap();
-    let second = floor(&workshop).await;
+    let second = start_node(&workshop).await;
     assert_eq!(listed(&second), [(2, READY)]);
-    assert!(ask(&second, None).await.rollouts.is_empty(), "it was compared with none");
-    second.node.rollouts_elsewhere(&[back(told)], &[]);
+    assert!(rollout_command(&second, None).await.rollouts.is_empty(), "it was compared with none");
+    second.node.rollouts_elsewhere(&[rollback_report(reported)], &[]);
     eventually("the version before", async || listed(&second) == [(1, READY), (2, UNAVAILABLE)]).await;
 }
 
@@ -153,7 +153,7 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
 async fn a_rollout_ends_when_one_of_its_versions_serves_no_longer() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"10%\"");
-    let fixture = floor(&workshop).await;
+    let fixture = start_node(&workshop).await;
     put(&workshop, 2, "echo", &[]);
     eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
     let params = ModelParams { model: "press".parse().unwrap(), version: Some(ModelVersion(2)) };
@@ -172,10 +172,10 @@ async fn a_rollout_ends_when_one_of_its_versions_serves_no_longer() {
 async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"10%\"");
-    let fixture = floor(&workshop).await;
+    let fixture = start_node(&workshop).await;
     put(&workshop, 2, "echo", &[]);
     eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
-    ask(&fixture, Some(RolloutOrder::Abort)).await;
+    rollout_command(&fixture, Some(RolloutOrder::Abort)).await;
     eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
     assert!(crate::is_by_order(&fixture.state("press", 2).reason.unwrap()));
 }
@@ -183,7 +183,7 @@ async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
 #[tokio::test]
 async fn a_version_serves_only_with_the_answers_that_lie_beside_it() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
-    let fixture = floor(&workshop).await;
+    let fixture = start_node(&workshop).await;
     let golden = |output: &str| {
         let inputs = r#"[{"name": "x", "shape": [2], "datatype": "FP32", "data": [1, 2.5]}]"#;
         format!(r#"{{"id": "7", "inputs": {inputs}, "outputs": [{{"name": "y", "data": {output}}}]}}"#)

@@ -1,4 +1,4 @@
-//! ONNX Runtime judges the proof of independent rows, on random graphs.
+//! Checks the proof of row independence against ONNX Runtime, on random graphs.
 
 mod operators;
 mod random_graph;
@@ -43,7 +43,7 @@ impl Judge {
         Self { runtime, home, misreading, graphs: 0, proven: 0, proven_operators: BTreeSet::new() }
     }
 
-    /// Returns the first of so many graphs that is proven, and whose rows depend on each other.
+    /// Returns the first of `graphs` random graphs that is proven, and whose rows depend on each other.
     fn counterexample(&mut self, seed: u64, graphs: usize) -> Option<String> {
         let rng = &mut StdRng::seed_from_u64(seed);
         while self.graphs < graphs {
@@ -156,7 +156,7 @@ fn proven_rows_are_the_same_for_every_listed_operator() {
         include_str!("../../repository/src/graph/rows/operators.rs").split_once("fn rule").unwrap();
     let listed = list.split('"').skip(1).step_by(2);
     let untried: Vec<_> = listed.filter(|operator| !judge.proven_operators.contains(operator)).collect();
-    // It gives no tensor. `sample_models_and_exports_are_proven` has it.
+    // `ZipMap` outputs no tensor. `sample_models_and_exports_are_proven` covers it.
     assert_eq!(untried, ["ZipMap"]);
 }
 

@@ -1,4 +1,4 @@
-//! What a model's file may ask for, and what becomes of one that asks for more.
+//! Tests that unsafe or oversized model files are rejected.
 
 use std::{
     fs,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{Node, NodeConfig, fuzzing};
 
-/// A model that adds four weights, which lie elsewhere.
+/// A model that adds four external weights.
 fn adds(location: &str) -> Vec<u8> {
     let network = Network {
         nodes: &[("Add", "", &["x", "w"], &["y"])],
@@ -37,12 +37,12 @@ fn weights() -> Vec<u8> {
     [1.0_f32; 4].iter().flat_map(|weight| weight.to_le_bytes()).collect()
 }
 
-/// A pipe that nobody writes into: who opens it to read waits for ever.
+/// Creates a FIFO without a writer, so that opening it for reading blocks for ever.
 fn pipe(path: &Path) {
     mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
 }
 
-/// A repository, with something beside it that no model may read.
+/// A repository, with a file beside it that no model may read.
 struct Shop {
     home: TempDir,
 }
@@ -63,7 +63,7 @@ impl Shop {
         self.home.path().join("secret")
     }
 
-    /// A model with weights at `location`, and what lies in its directory.
+    /// Writes a model with weights at `location`. `beside` populates its directory.
     fn put(&self, name: &str, location: &str, beside: impl FnOnce(&Path)) -> PathBuf {
         let directory = self.repository().join(name).join("1");
         fs::create_dir_all(&directory).unwrap();
@@ -89,7 +89,7 @@ async fn weights_outside_the_models_own_directory_are_refused_and_never_opened()
     let shop = Shop::new();
     let secret = shop.secret();
     let elsewhere = |_: &Path| {};
-    // Every file that a model must not have is a pipe here: opening one would never end.
+    // Every forbidden file is a FIFO, so opening one would hang the test.
     shop.put("absolute", secret.to_str().unwrap(), elsewhere);
     shop.put("above", "../../../secret", elsewhere);
     shop.put("around", "weights/../../../../secret", |at| fs::create_dir(at.join("weights")).unwrap());
@@ -141,8 +141,9 @@ async fn weights_outside_the_models_own_directory_are_refused_and_never_opened()
         assert!(listed.reason.is_some_and(|reason| reason.contains(words)));
     }
     for name in ["beside", "below"] {
-        let answer = fixture.send(Request::of(name).floats("x", &[4], &[1.0, 2.0, 3.0, 4.0])).await.unwrap();
-        assert_eq!(answer.floats("y"), [2.0, 3.0, 4.0, 5.0]);
+        let response =
+            fixture.send(Request::of(name).floats("x", &[4], &[1.0, 2.0, 3.0, 4.0])).await.unwrap();
+        assert_eq!(response.floats("y"), [2.0, 3.0, 4.0, 5.0]);
     }
 }
 
@@ -187,8 +188,8 @@ fn the_sample_models_are_taken_as_what_they_are() {
         assert_eq!((scanned.sha256.len(), scanned.external.len()), (64, 0));
     }
     let broken = models().join("test/broken/1/model.onnx");
-    let told = scan(&broken, &ModelLimits::default()).unwrap_err().to_string();
-    assert!(told.starts_with("not an ONNX model: "), "{told}");
+    let reason = scan(&broken, &ModelLimits::default()).unwrap_err().to_string();
+    assert!(reason.starts_with("not an ONNX model: "), "{reason}");
 }
 
 #[test]
@@ -217,13 +218,13 @@ fn a_small_file_cannot_ask_for_much_memory() {
         let inputs: Vec<u8> = inputs.iter().flat_map(|input| text(1, input)).collect();
         message(1, &[inputs, text(2, "y"), text(4, operator), attribute.to_vec()].concat())
     };
-    // The node comes before what it takes, as in most files.
+    // The node precedes its initialiser, as in most files.
     let fills = model(&[node("ConstantOfShape", &["w"], &[]), shape.clone()]);
     assert!(refused(&fills).contains("ConstantOfShape"), "{}", refused(&fills));
     let expands = model(&[node("Expand", &["x", "w"], &[]), shape]);
     assert!(refused(&expands).contains("Expand"), "{}", refused(&expands));
 
-    // In a branch of an `If`, where no walk over the nodes of the graph alone would come.
+    // Inside an `If` branch, which a walk over only the top-level nodes would miss.
     let deep = [text(2, "b"), message(5, &tensor(&[1 << 40], FLOAT, &[]))].concat();
     let deep = message(5, &[text(1, "then_branch"), message(6, &deep)].concat());
     let branches = model(&[node("If", &["p"], &deep)]);
@@ -241,15 +242,15 @@ fn nesting_without_an_end_is_an_error_and_no_deep_recursion() {
         let attribute = message(5, &[text(1, "body"), message(6, &graph)].concat());
         graph = message(1, &[text(4, "If"), attribute].concat());
     }
-    let told = refused(&message(7, &graph));
-    assert!(told.contains("100 deep"), "{told}");
+    let reason = refused(&message(7, &graph));
+    assert!(reason.contains("100 deep"), "{reason}");
 }
 
 #[test]
 fn operators_of_others_are_named_with_the_setting_that_allows_them() {
     let network = Network { nodes: &[("Weld", "acme", &["x"], &["y"])], ..Network::default() };
-    let told = refused(&network.to_bytes());
-    assert!(told.contains("\"acme\"") && told.contains("domains = [\"acme\"]"), "{told}");
+    let reason = refused(&network.to_bytes());
+    assert!(reason.contains("\"acme\"") && reason.contains("domains = [\"acme\"]"), "{reason}");
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("model.onnx");
     fs::write(&path, network.to_bytes()).unwrap();
@@ -306,16 +307,16 @@ fn a_path_that_is_named_twice_or_by_the_caller_of_a_function_is_refused() {
 fn a_number_that_protobuf_cuts_hides_nothing() {
     // 2^32 + 1 is read as 1, FLOAT.
     let claims = [number(1, 1 << 40), number(2, (1 << 32) + FLOAT), text(8, "w")].concat();
-    let told = refused(&model(&[message(5, &claims)]));
-    assert!(told.contains("contains 0"), "{told}");
+    let reason = refused(&model(&[message(5, &claims)]));
+    assert!(reason.contains("contains 0"), "{reason}");
 }
 
 #[test]
 fn a_pipe_in_the_place_of_a_model_is_not_waited_for() {
     let home = tempfile::tempdir().unwrap();
     pipe(&home.path().join("model.onnx"));
-    let told = scan(&home.path().join("model.onnx"), &ModelLimits::default()).unwrap_err().to_string();
-    assert!(told.contains("it is not a file"), "{told}");
+    let reason = scan(&home.path().join("model.onnx"), &ModelLimits::default()).unwrap_err().to_string();
+    assert!(reason.contains("it is not a file"), "{reason}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Models with a state, and answers that are given again, on the real ONNX Runtime.
+//! Tests of stateful models and the response cache, on the real ONNX Runtime.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::{
     graph::{FLOAT, Network, Type},
     onnx::{library, models},
-    test_node::{Answer, HOUR, Request, TestNode, config},
+    test_node::{HOUR, Request, Response, TestNode, config},
 };
 use crate::{
     Node, NodeConfig,
@@ -48,9 +48,9 @@ fn with(request: Request, flag: &str) -> Request {
 }
 
 async fn total(fixture: &TestNode, request: Request) -> f32 {
-    let answer = fixture.send(request).await.unwrap();
-    assert_eq!(answer.outputs.len(), 1, "{:?}", answer.outputs);
-    answer.floats("total")[0]
+    let response = fixture.send(request).await.unwrap();
+    assert_eq!(response.outputs.len(), 1, "{:?}", response.outputs);
+    response.floats("total")[0]
 }
 
 async fn fault(fixture: &TestNode, request: Request) -> Fault {
@@ -127,27 +127,27 @@ async fn a_sequence_that_is_idle_for_too_long_makes_room() {
     assert!(lost.message.contains("idle for more than 3600s"), "{lost}");
 }
 
-fn state(answer: &Answer) -> lineside_wire::Tensor {
-    answer.outputs[STATE].clone()
+fn state(response: &Response) -> lineside_wire::Tensor {
+    response.outputs[STATE].clone()
 }
 
 #[tokio::test]
 async fn a_caller_takes_its_state_to_another_node() {
     let (press, home) = accumulates(STATES).await;
     let (weld, _other) = accumulates(STATES).await;
-    let answer = press.send(with(with(x(&[1.0]), START), STATE)).await.unwrap();
-    assert_eq!(answer.floats("total"), [1.0]);
-    let answer = weld.send(x(&[2.0]).tensor(state(&answer))).await.unwrap();
-    assert_eq!(answer.floats("total"), [3.0]);
-    // Both may go on from here: nothing is kept anywhere.
-    assert_eq!(weld.send(x(&[4.0]).tensor(state(&answer))).await.unwrap().floats("total"), [7.0]);
-    assert_eq!(press.send(x(&[8.0]).tensor(state(&answer))).await.unwrap().floats("total"), [11.0]);
-    assert_eq!(total(&press, with(x(&[16.0]).tensor(state(&answer)), END)).await, 19.0);
+    let response = press.send(with(with(x(&[1.0]), START), STATE)).await.unwrap();
+    assert_eq!(response.floats("total"), [1.0]);
+    let response = weld.send(x(&[2.0]).tensor(state(&response))).await.unwrap();
+    assert_eq!(response.floats("total"), [3.0]);
+    // Either node can continue from this state, since neither stores it.
+    assert_eq!(weld.send(x(&[4.0]).tensor(state(&response))).await.unwrap().floats("total"), [7.0]);
+    assert_eq!(press.send(x(&[8.0]).tensor(state(&response))).await.unwrap().floats("total"), [11.0]);
+    assert_eq!(total(&press, with(x(&[16.0]).tensor(state(&response)), END)).await, 19.0);
 
-    // Loaded anew it is the same model still; what the node itself kept is gone, and said to be.
+    // A caller-held state survives a reload, whereas a node-held one is reported as lost.
     total(&press, with(x(&[1.0]).session("one"), START)).await;
     press.load("accumulate").await.unwrap();
-    assert_eq!(press.send(x(&[8.0]).tensor(state(&answer))).await.unwrap().floats("total"), [11.0]);
+    assert_eq!(press.send(x(&[8.0]).tensor(state(&response))).await.unwrap().floats("total"), [11.0]);
     let lost = fault(&press, x(&[1.0]).session("one")).await;
     assert_eq!(lost.code, FaultCode::SequenceLost);
     assert!(lost.message.contains("loaded again"), "{lost}");
@@ -177,7 +177,7 @@ async fn what_was_asked_before_is_answered_without_a_run() {
     let counted = async || counts(&fixture.statistics(Some("add")).await.unwrap()[0]);
     let before = counted().await.0;
     assert_eq!(fixture.send(add(2.0)).await.unwrap().floats("sum"), [3.0]);
-    // An answer is kept before it is sent.
+    // A response is cached before it is sent.
     for _ in 0..3 {
         let again = fixture.send(add(2.0)).await.unwrap();
         assert_eq!((again.floats("sum"), again.report.load.slots), (vec![3.0], 2));
@@ -185,11 +185,11 @@ async fn what_was_asked_before_is_answered_without_a_run() {
     assert_eq!(counted().await, (before + 1, 3, 1));
     assert_eq!(fixture.send(add(3.0)).await.unwrap().floats("sum"), [4.0]);
     assert_eq!(counted().await, (before + 2, 3, 2));
-    // A version that takes its place begins without answers.
+    // A reload starts with an empty cache.
     fixture.load("add").await.unwrap();
     assert_eq!(fixture.send(add(2.0)).await.unwrap().floats("sum"), [3.0]);
     assert_eq!(counted().await.0, before + 3);
-    // What is wrong is no answer to be kept.
+    // Errors are not cached.
     let wrong =
         || Request::of("add").floats("a", &[1], &[1.0]).floats("b", &[2], &[1.0, 2.0]).output("product");
     for _ in 0..2 {

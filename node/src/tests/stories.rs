@@ -1,4 +1,4 @@
-//! What a node does with its calls, whatever the engine.
+//! Tests of call handling that are independent of the engine.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +12,12 @@ use lineside_wire::{
 use tokio::{join, time::sleep};
 
 use super::{
-    test_node::{Answer, Request, TestNode, config},
+    test_node::{Request, Response, TestNode, config},
     workshop::Workshop,
 };
 use crate::{Node, NodeError};
 
-async fn floor(workshop: &Workshop, sessions: usize, queue_max: usize) -> TestNode {
+async fn start_node(workshop: &Workshop, sessions: usize, queue_max: usize) -> TestNode {
     let fixture = TestNode::with_engine(config(&workshop.models(), sessions, queue_max), workshop.engine());
     fixture.ready().await;
     fixture
@@ -27,14 +27,14 @@ fn x(model: &str) -> Request {
     Request::of(model).floats("x", &[2], &[1.0, 2.0])
 }
 
-fn is_echo(answer: &Answer) -> bool {
-    answer.floats("y") == [1.0, 2.0]
+fn is_echo(response: &Response) -> bool {
+    response.floats("y") == [1.0, 2.0]
 }
 
 #[tokio::test]
 async fn a_full_node_says_busy_at_once_and_serves_on() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 1).await;
+    let fixture = start_node(&workshop, 1, 1).await;
     let refused = async {
         eventually("the first run", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         let (fault, report) = fixture.send_for_report(x("press")).await.unwrap_err();
@@ -54,7 +54,7 @@ async fn a_full_node_says_busy_at_once_and_serves_on() {
 #[tokio::test]
 async fn a_call_that_would_wait_too_long_is_told_how_long() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let (slow, ()) = join!(fixture.send(x("press")), async {
         eventually("the run", async || workshop.begun() == 1).await;
         sleep(Duration::from_millis(300)).await;
@@ -76,13 +76,13 @@ async fn a_call_that_would_wait_too_long_is_told_how_long() {
 #[tokio::test]
 async fn a_call_whose_time_ran_out_in_the_queue_is_not_run() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let short = Duration::from_millis(200);
     let late = async {
         eventually("the first run", async || workshop.begun() == 1).await;
-        let told = fixture.send_for_report(x("press").within(short)).await.unwrap_err();
+        let failure = fixture.send_for_report(x("press").within(short)).await.unwrap_err();
         workshop.release(1);
-        told
+        failure
     };
     let (first, (fault, report)) = join!(fixture.send(x("press")), late);
     assert!(is_echo(&first.unwrap()));
@@ -96,17 +96,17 @@ async fn a_call_whose_time_ran_out_in_the_queue_is_not_run() {
 #[tokio::test]
 async fn a_cancelled_call_is_not_run() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let cancelling = async {
         eventually("the first run", async || workshop.begun() == 1).await;
         let mut second = Box::pin(fixture.send(x("press")));
         tokio::select! {
-            answer = &mut second => panic!("{answer:?}"),
+            response = &mut second => panic!("{response:?}"),
             () = eventually("its place", async || fixture.node.load().queued == 1) => {}
         }
         drop(second);
-        // On the same stream, so behind the cancellation.
-        fixture.ask::<ModelsResult>(method::MODELS_LIST).await.unwrap();
+        // Sent on the same stream, so it arrives after the cancellation.
+        fixture.query::<ModelsResult>(method::MODELS_LIST).await.unwrap();
         workshop.release(9);
     };
     let (first, ()) = join!(fixture.send(x("press")), cancelling);
@@ -118,7 +118,7 @@ async fn a_cancelled_call_is_not_run() {
 #[tokio::test]
 async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
     let workshop = Workshop::with(&[("press.onnx", "hold"), ("weld.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 3).await;
+    let fixture = start_node(&workshop, 1, 3).await;
     let second = async {
         eventually("the first runs", async || workshop.begun() == 2).await;
         let mut gone = [Box::pin(fixture.send(x("press"))), Box::pin(fixture.send(x("weld")))];
@@ -126,8 +126,8 @@ async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
         let crowded = async {
             let [press, weld] = &mut gone;
             tokio::select! {
-                answer = press => panic!("{answer:?}"),
-                answer = weld => panic!("{answer:?}"),
+                response = press => panic!("{response:?}"),
+                response = weld => panic!("{response:?}"),
                 () = eventually("a full queue", async || fixture.node.load().queued == 3) => {}
             }
             drop(gone);
@@ -151,7 +151,7 @@ async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
 #[tokio::test]
 async fn a_panic_costs_one_call_and_the_session_is_replaced() {
     let workshop = Workshop::with(&[("press.onnx", "panic"), ("weld.onnx", "echo")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     for _ in 0..3 {
         let fault = fixture.send(x("press")).await.unwrap_err();
         assert_eq!(fault.code, FaultCode::Internal);
@@ -174,14 +174,14 @@ async fn a_panic_costs_one_call_and_the_session_is_replaced() {
 #[tokio::test]
 async fn a_draining_node_finishes_what_it_has_and_takes_no_more() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let draining = async {
         eventually("both calls", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         fixture.node.drain();
         let refused = fixture.send(x("press")).await.unwrap_err();
         assert_eq!((refused.code, refused.retryable), (FaultCode::Draining, true));
         assert_eq!(fixture.load("press").await.unwrap_err().code, FaultCode::Draining);
-        let health: Health = fixture.ask(method::HEALTH).await.unwrap();
+        let health: Health = fixture.query(method::HEALTH).await.unwrap();
         assert!(health.live && !health.ready);
         assert!(!fixture.node.finished(Duration::from_millis(20)).await);
         workshop.release(2);
@@ -194,7 +194,7 @@ async fn a_draining_node_finishes_what_it_has_and_takes_no_more() {
 #[tokio::test]
 async fn an_unloaded_model_finishes_its_calls_and_comes_back_by_a_load() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     let meanwhile = async {
         fixture.until("press", ModelState::Unloading).await;
         let refused = fixture.send(x("press")).await.unwrap_err();
@@ -229,14 +229,14 @@ async fn the_start_does_not_wait_for_the_models() {
     let fault = fixture.send(x("press")).await.unwrap_err();
     assert_eq!(fault.code, FaultCode::ModelUnavailable);
     assert!(fault.retry_after_ms.is_some());
-    let health: Health = fixture.ask(method::HEALTH).await.unwrap();
+    let health: Health = fixture.query(method::HEALTH).await.unwrap();
     assert_eq!(health.reason.as_deref(), Some("the models are being loaded"));
 
     workshop.release(2);
     fixture.ready().await;
     assert!(changed.has_changed().unwrap());
     assert!(is_echo(&fixture.send(x("press")).await.unwrap()));
-    assert!(fixture.ask::<Health>(method::HEALTH).await.unwrap().ready);
+    assert!(fixture.query::<Health>(method::HEALTH).await.unwrap().ready);
 }
 
 #[tokio::test]
@@ -249,7 +249,7 @@ async fn the_highest_version_that_is_ready_serves() {
         ("press/new/model.onnx", "echo"),
         ("crash.onnx", "panic to open"),
     ]);
-    let fixture = floor(&workshop, 2, 9).await;
+    let fixture = start_node(&workshop, 2, 9).await;
     assert_eq!(fixture.send(x("press")).await.unwrap().version, ModelVersion(2));
     assert_eq!(fixture.send(x("press").version(1)).await.unwrap().version, ModelVersion(1));
     let broken = fixture.send(x("press").version(10)).await.unwrap_err();
@@ -267,13 +267,16 @@ async fn the_highest_version_that_is_ready_serves() {
     let reply = fixture.call(Outbound::new(method::MODELS_GET, params)).await.unwrap();
     let info: ModelInfo = decode_part(&reply.result).unwrap();
     assert_eq!((info.version, info.slots), (ModelVersion(2), 2));
-    assert_eq!(fixture.ask::<ModelsResult>(method::MODELS_LIST).await.unwrap().models, fixture.node.models());
+    assert_eq!(
+        fixture.query::<ModelsResult>(method::MODELS_LIST).await.unwrap().models,
+        fixture.node.models()
+    );
 }
 
 #[tokio::test]
 async fn a_bad_new_file_does_not_take_the_old_model_down() {
     let workshop = Workshop::with(&[("press.onnx", "echo")]);
-    let fixture = floor(&workshop, 1, 9).await;
+    let fixture = start_node(&workshop, 1, 9).await;
     workshop.put("press.onnx", "scrap");
     let fault = fixture.load("press").await.unwrap_err();
     assert_eq!(fault.code, FaultCode::ModelRejected);
@@ -291,8 +294,8 @@ async fn a_bad_new_file_does_not_take_the_old_model_down() {
 #[tokio::test]
 async fn what_a_node_does_not_do_it_says() {
     let workshop = Workshop::with(&[("press.onnx", "echo")]);
-    let fixture = floor(&workshop, 1, 9).await;
-    let unknown = fixture.ask::<Empty>(method::CLUSTER_MEMBERS).await.unwrap_err();
+    let fixture = start_node(&workshop, 1, 9).await;
+    let unknown = fixture.query::<Empty>(method::CLUSTER_MEMBERS).await.unwrap_err();
     assert_eq!(unknown.code, FaultCode::MethodNotFound);
     let garbled = fixture.call(Outbound::new(method::INFER, "not params")).await.unwrap_err().0;
     assert_eq!(garbled.code, FaultCode::InvalidParams);
@@ -313,14 +316,14 @@ async fn the_end_of_a_node_waits_for_its_threads() {
     eventually("the loading", async || workshop.opening() == 1).await;
     workshop.release(3);
     drop(node);
-    assert!(workshop.is_left());
+    assert!(workshop.is_released());
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_session_runs_on_its_own_thread_and_yields_to_the_network() {
     let workshop = Workshop::with(&[("saw.onnx", "echo")]);
-    let _floor = floor(&workshop, 1, 9).await;
+    let _fixture = start_node(&workshop, 1, 9).await;
     // Under `nice`, a thread inherits a higher value, which only a privileged process can lower.
     let inherited = rustix::process::getpriority_process(None).unwrap();
     let is_expected = |nice: &str| [5, inherited.max(5)].contains(&nice.parse::<i32>().unwrap());
@@ -337,16 +340,16 @@ async fn a_session_runs_on_its_own_thread_and_yields_to_the_network() {
 #[tokio::test]
 async fn many_calls_at_once_are_all_answered_and_leave_nothing_behind() {
     let workshop = Workshop::with(&[("press.onnx", "echo"), ("weld.onnx", "panic")]);
-    let fixture = Arc::new(floor(&workshop, 2, 64).await);
+    let fixture = Arc::new(start_node(&workshop, 2, 64).await);
     let mut calls = tokio::task::JoinSet::new();
     for number in 0..200 {
         let fixture = Arc::clone(&fixture);
         let model = if number % 10 == 0 { "weld" } else { "press" };
         calls.spawn(async move { (model, fixture.send(x(model)).await) });
     }
-    for (model, answer) in calls.join_all().await {
-        match answer {
-            Ok(answer) => assert!(model == "press" && is_echo(&answer)),
+    for (model, response) in calls.join_all().await {
+        match response {
+            Ok(response) => assert!(model == "press" && is_echo(&response)),
             Err(fault) => assert!(
                 fault.code == FaultCode::Busy || (model == "weld" && fault.code == FaultCode::Internal),
                 "{model}: {fault}"

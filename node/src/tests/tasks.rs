@@ -18,12 +18,12 @@ use tempfile::TempDir;
 use super::{
     graph::{FLOAT, INT64, Network, Type, one_node},
     onnx::library,
-    test_node::{Answer, Request, TestNode, config},
+    test_node::{Request, Response, TestNode, config},
     workshop::Workshop,
 };
 use crate::{Node, NodeConfig};
 
-async fn floor(models: &Path) -> TestNode {
+async fn start_node(models: &Path) -> TestNode {
     let config = NodeConfig { library: library(), ..config(models, 2, 64) };
     let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
     fixture.ready().await;
@@ -56,8 +56,8 @@ fn png(width: u32, height: u32, colour: [u8; 3]) -> Vec<u8> {
     file
 }
 
-fn prediction(answer: &Answer) -> Value {
-    serde_json::from_str(&answer.texts(Task::PREDICTION)[0]).unwrap()
+fn prediction(response: &Response) -> Value {
+    serde_json::from_str(&response.texts(Task::PREDICTION)[0]).unwrap()
 }
 
 fn reason(fixture: &TestNode, model: &str) -> String {
@@ -77,11 +77,11 @@ async fn outputs_come_as_their_classes_where_that_is_asked_for() {
     let row = Type::Dims(FLOAT, &[-1, 4]);
     put(&home, "plain.onnx", &one_node("Identity", &row, &row, &[]));
     put(&home, "count.onnx", &one_node("Identity", &Type::Row(INT64), &Type::Row(INT64), &[]));
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let plain = Request::of("plain").floats("x", &[2, 4], &[0.1, 0.7, 0.2, 0.0, 9.0, -1.0, 3.5, 3.5]);
-    let answer = fixture.send(plain.clone().classes("y", 2)).await.unwrap();
-    assert_eq!(answer.outputs["y"].shape.dims(), [2, 2]);
-    assert_eq!(answer.texts("y"), ["0.700000:1", "0.200000:2", "9.000000:0", "3.500000:2"]);
+    let response = fixture.send(plain.clone().classes("y", 2)).await.unwrap();
+    assert_eq!(response.outputs["y"].shape.dims(), [2, 2]);
+    assert_eq!(response.texts("y"), ["0.700000:1", "0.200000:2", "9.000000:0", "3.500000:2"]);
     let all = fixture.send(plain.clone().classes("y", 99)).await.unwrap();
     assert_eq!(all.outputs["y"].shape.dims(), [2, 4]);
     let count =
@@ -111,7 +111,7 @@ async fn bare_classifier_takes_images_after_the_command_that_it_suggests() {
         ..Network::default()
     };
     put(&home, "lamp/onnx/model.onnx", &network.to_bytes());
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let engine = fixture.state("lamp", 1).engine.unwrap();
     assert!(engine.warnings.is_empty(), "{engine:?}");
     let green = Request::of("lamp").image(&png(8, 8, [0, 255, 0]));
@@ -134,7 +134,7 @@ async fn a_model_from_triton_keeps_its_rows_and_its_labels() {
     let row = Type::Dims(FLOAT, &[-1, 4]);
     put(&home, "gauge/1/model.onnx", &one_node("Identity", &row, &row, &[]));
     put(&home, "gauge/config.pbtxt", CONFIG.as_bytes());
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let missing = fixture.state("gauge", 1).reason.unwrap();
     assert!(missing.contains("\"y\" (line 3): there is no file seams.txt"), "{missing}");
 
@@ -142,10 +142,10 @@ async fn a_model_from_triton_keeps_its_rows_and_its_labels() {
     fixture.load("gauge").await.unwrap();
     let gauge =
         |rows: u64| Request::of("gauge").floats("x", &[rows, 4], &[0.1, 0.7, 0.2, 0.6].repeat(rows as usize));
-    let answer = fixture.send(gauge(2).classes("y", 3)).await.unwrap();
-    // An empty line names nothing.
+    let response = fixture.send(gauge(2).classes("y", 3)).await.unwrap();
+    // An empty line leaves its class unlabelled.
     let one = ["0.700000:1:porous", "0.600000:3:open", "0.200000:2"];
-    assert_eq!(answer.texts("y"), [one, one].concat());
+    assert_eq!(response.texts("y"), [one, one].concat());
 
     let many = fixture.send(gauge(3)).await.unwrap_err();
     assert_eq!(many.code, FaultCode::LimitExceeded);

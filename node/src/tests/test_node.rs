@@ -1,4 +1,4 @@
-//! A node behind a real mesh, and who calls it.
+//! A node behind a real mesh, and a client for it.
 
 use std::{
     collections::HashMap,
@@ -26,14 +26,13 @@ use tokio::time::{Instant, timeout};
 
 use crate::{ModelControl, Node, NodeConfig, cancellation::Canceller};
 
-/// The timeout of a request that sets none. It is so long because a node rejects a request by its predicted wait, and one
-/// frozen run inflates that for every request in the queue.
+/// The timeout of a request that sets none. It is this long because a node rejects a request by its predicted wait, and
+/// one frozen run inflates that for every request in the queue.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// A timeout that only [`TestNode::expire`] reaches.
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
 
-/// How many sessions and how long a queue.
 pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeConfig {
     NodeConfig {
         models: models.to_owned(),
@@ -55,7 +54,7 @@ pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeCo
     }
 }
 
-/// A node that listens, and an admin who calls it.
+/// A listening node, and a client that is an admin by default.
 pub(super) struct TestNode {
     pub(super) node: Node,
     /// Holds the certificates.
@@ -63,7 +62,7 @@ pub(super) struct TestNode {
     _press: Mesh,
     caller: Mesh,
     to: Destination,
-    /// Whether inferences come from the node's own process. They still go over the mesh where the node says so.
+    /// Whether inferences use the in-process path. They fall back to the mesh if the node declines it.
     in_process: bool,
 }
 
@@ -76,7 +75,7 @@ impl TestNode {
         Self::called_by(Role::Admin, start)
     }
 
-    /// The same with a caller of this role.
+    /// Starts a node whose client has `role`.
     pub(super) fn called_by(role: Role, start: impl FnOnce(NodeId) -> Node) -> Self {
         lineside_mesh::testing::set_patient(true);
         let home = tempfile::tempdir().unwrap();
@@ -123,26 +122,26 @@ impl TestNode {
     }
 
     pub(super) fn canceller(&self) -> Arc<Canceller> {
-        Arc::clone(&self.node.service().node_state.watch)
+        Arc::clone(&self.node.service().node_state.canceller)
     }
 
     /// Times out whatever is due within `time` from now: queued requests, runs and idle sequences.
     pub(super) async fn expire(&self, time: Duration) {
-        self.canceller().look_at(Instant::now() + time).await;
+        self.canceller().poll_at(Instant::now() + time).await;
     }
 
     pub(super) async fn call<P: serde::Serialize>(
         &self,
         call: Outbound<P>,
     ) -> Result<Reply, (Fault, Option<RunReport>)> {
-        let answer = timeout(PATIENCE, self.caller.call(self.to, call)).await.expect("every call ends");
-        answer.map_err(|failure| match failure {
+        let response = timeout(PATIENCE, self.caller.call(self.to, call)).await.expect("every call ends");
+        response.map_err(|failure| match failure {
             CallFailure::Fault { fault, report, .. } => (fault, report),
             other => panic!("{other}"),
         })
     }
 
-    pub(super) async fn ask<R: DeserializeOwned>(&self, method: &'static str) -> Result<R, Fault> {
+    pub(super) async fn query<R: DeserializeOwned>(&self, method: &'static str) -> Result<R, Fault> {
         let reply = self.call(Outbound::new(method, Empty {})).await.map_err(|(fault, _)| fault)?;
         decode_part(&reply.result)
     }
@@ -153,7 +152,7 @@ impl TestNode {
         decode_part::<ModelsResult>(&reply.result).map(|result| result.models)
     }
 
-    /// What a model has done; all of them, when none is named.
+    /// Returns the statistics of one model, or of all.
     pub(super) async fn statistics(&self, model: Option<&str>) -> Result<Vec<ModelStatistics>, Fault> {
         let params = StatisticsParams { model: model.map(|name| name.parse().unwrap()), version: None };
         let call = Outbound::new(method::MODELS_STATISTICS, params);
@@ -169,20 +168,20 @@ impl TestNode {
         self.order(method::MODELS_UNLOAD, model).await
     }
 
-    pub(super) async fn send(&self, request: Request) -> Result<Answer, Fault> {
+    pub(super) async fn send(&self, request: Request) -> Result<Response, Fault> {
         self.send_for_report(request).await.map_err(|(fault, _)| fault)
     }
 
     pub(super) async fn send_for_report(
         &self,
         request: Request,
-    ) -> Result<Answer, (Fault, Option<RunReport>)> {
+    ) -> Result<Response, (Fault, Option<RunReport>)> {
         let outbound = request.outbound();
         let taken = || self.node.service().infer(&outbound.params, &outbound.payload, &outbound.context);
         let (result, payload, report) = match self.in_process.then(taken).flatten() {
             Some(call) => {
-                let answer = timeout(PATIENCE, call).await.expect("every call ends")?;
-                (answer.result, answer.payload, answer.report)
+                let response = timeout(PATIENCE, call).await.expect("every call ends")?;
+                (response.result, response.payload, response.report)
             }
             None => {
                 let reply = self.call(outbound).await?;
@@ -193,20 +192,20 @@ impl TestNode {
         let InferResult { version, outputs, parameters, .. } = result;
         let outputs = split_tensors(outputs, &payload).unwrap();
         let outputs = outputs.into_iter().map(|tensor| (tensor.name.clone(), tensor)).collect();
-        Ok(Answer { version, outputs, parameters, report })
+        Ok(Response { version, outputs, parameters, report })
     }
 }
 
-/// What came back.
+/// A decoded inference response.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) version: ModelVersion,
     pub(super) outputs: HashMap<String, Tensor>,
     pub(super) parameters: lineside_wire::Parameters,
     pub(super) report: RunReport,
 }
 
-impl Answer {
+impl Response {
     pub(super) fn floats(&self, name: &str) -> Vec<f32> {
         let bytes = self.outputs[name].bytes.as_chunks::<4>().0;
         bytes.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect()
@@ -220,7 +219,7 @@ impl Answer {
     }
 }
 
-/// A call of `infer` in the making.
+/// A builder for an `infer` call.
 #[derive(Clone)]
 pub(super) struct Request {
     params: InferParams,
@@ -290,7 +289,7 @@ impl Request {
         self
     }
 
-    /// Wants so many classes of an output.
+    /// Requests the top `count` classes of an output.
     pub(super) fn classes(mut self, output: &str, count: u32) -> Self {
         self.params.classification.insert(output.to_owned(), count);
         self
@@ -301,13 +300,13 @@ impl Request {
         self
     }
 
-    /// Belongs to this sequence.
+    /// Sets the sequence id.
     pub(super) fn session(mut self, session: &str) -> Self {
         self.context.session = Some(session.to_owned());
         self
     }
 
-    /// Brings a tensor as it came.
+    /// Adds a tensor unchanged.
     pub(super) fn tensor(mut self, tensor: Tensor) -> Self {
         self.tensors.push(tensor);
         self

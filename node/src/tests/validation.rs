@@ -1,4 +1,4 @@
-//! Validation runs: with a shell in the place of the child, and with a real child, which is this test binary once more.
+//! Tests of validation runs. The child process is either a shell script or this test binary.
 
 use std::{
     ffi::OsString,
@@ -21,7 +21,7 @@ use super::{
 use crate::validation::child;
 use crate::{Node, NodeConfig};
 
-/// Makes this test binary a trial's child.
+/// Makes this test binary act as the validation child.
 const CHILD: &str = "LINESIDE_TEST_TRIAL";
 
 const GIB: u64 = 1 << 30;
@@ -43,13 +43,13 @@ fn real(time_max: Duration, memory_max: u64) -> ValidationConfig {
     ValidationConfig { program: PathBuf::from("/usr/bin/env"), arguments, time_max, memory_max }
 }
 
-/// A child that does as the script says.
+/// A child that runs a shell script.
 fn shell(script: &str, time_max: Duration) -> ValidationConfig {
     let arguments = ["-c", script].map(OsString::from).to_vec();
     ValidationConfig { program: PathBuf::from("/bin/sh"), arguments, time_max, memory_max: GIB }
 }
 
-/// A script that takes its order and finds a model good.
+/// A script that reads its request and reports success.
 fn good(memory_bytes: u64) -> String {
     let tried =
         serde_json::to_string(&ValidationResult { memory_bytes, ..ValidationResult::default() }).unwrap();
@@ -76,7 +76,7 @@ impl Bench {
         }
     }
 
-    fn try_out(
+    fn run_validation(
         &self,
         config: &ValidationConfig,
         library_name: &str,
@@ -97,7 +97,7 @@ impl Bench {
     }
 
     fn refused(&self, config: &ValidationConfig) -> String {
-        self.try_out(config, "lib 1", Some(self.home.path())).expect_err("no finding")
+        self.run_validation(config, "lib 1", Some(self.home.path())).expect_err("no finding")
     }
 }
 
@@ -105,34 +105,34 @@ impl Bench {
 fn a_finding_is_kept_for_the_next_start_and_for_nothing_else() {
     let bench = Bench::with(b"");
     let kept = Some(bench.home.path());
-    let first = bench.try_out(&shell(&good(7), PATIENCE), "lib 1", kept).unwrap();
+    let first = bench.run_validation(&shell(&good(7), PATIENCE), "lib 1", kept).unwrap();
     assert_eq!(first.memory_bytes, 7);
     let other = shell(&good(8), PATIENCE);
-    assert_eq!(bench.try_out(&other, "lib 1", kept).unwrap(), first);
-    assert_eq!(bench.try_out(&other, "lib 1", None).unwrap().memory_bytes, 8);
-    assert_eq!(bench.try_out(&other, "lib 2", kept).unwrap().memory_bytes, 8);
+    assert_eq!(bench.run_validation(&other, "lib 1", kept).unwrap(), first);
+    assert_eq!(bench.run_validation(&other, "lib 1", None).unwrap().memory_bytes, 8);
+    assert_eq!(bench.run_validation(&other, "lib 2", kept).unwrap().memory_bytes, 8);
 
-    // Settings that a trial's finding depends on.
+    // Only settings that affect the result invalidate the cache.
     fs::write(bench.home.path().join("x.toml"), "[batching]\nmode = \"off\"\n").unwrap();
-    assert_eq!(bench.try_out(&other, "lib 1", kept).unwrap().memory_bytes, 8);
+    assert_eq!(bench.run_validation(&other, "lib 1", kept).unwrap().memory_bytes, 8);
     fs::write(bench.home.path().join("x.toml"), "[queue]\nmax = 5\n").unwrap();
-    assert_eq!(bench.try_out(&other, "lib 1", kept).unwrap(), first);
+    assert_eq!(bench.run_validation(&other, "lib 1", kept).unwrap(), first);
 
     let files: Vec<_> = fs::read_dir(bench.home.path().join("trials")).unwrap().collect();
     assert_eq!(files.len(), 3);
     for file in files {
         fs::write(file.unwrap().path(), "damaged").unwrap();
     }
-    assert_eq!(bench.try_out(&other, "lib 1", kept).unwrap().memory_bytes, 8);
+    assert_eq!(bench.run_validation(&other, "lib 1", kept).unwrap().memory_bytes, 8);
 }
 
 #[test]
 fn every_way_to_die_is_told_with_a_remedy_and_not_kept() {
     let bench = Bench::with(b"");
     let abort = "cat > /dev/null; echo 'terminate called' >&2; kill -ABRT $$";
-    let told = bench.refused(&shell(abort, PATIENCE));
-    assert!(told.contains("(signal 6, SIGABRT): terminate called"), "{told}");
-    assert!(told.contains("node.trial = false"), "{told}");
+    let reason = bench.refused(&shell(abort, PATIENCE));
+    assert!(reason.contains("(signal 6, SIGABRT): terminate called"), "{reason}");
+    assert!(reason.contains("node.trial = false"), "{reason}");
     let memory = bench.refused(&shell("echo 'std::bad_alloc' >&2; kill -ABRT $$", PATIENCE));
     assert!(memory.contains("node.trial_memory_max"), "{memory}");
     let short = Duration::from_millis(100);
@@ -147,7 +147,7 @@ fn every_way_to_die_is_told_with_a_remedy_and_not_kept() {
     assert!(mute.contains("without a result"), "{mute}");
     let bad = bench.refused(&shell("cat > /dev/null; echo '{\"Bad\":\"opset 99\"}'", PATIENCE));
     assert_eq!(bad, "opset 99");
-    // Without an end, and without a reader that keeps it.
+    // Endless output, which the parent must not buffer.
     let chatty = bench.refused(&shell("yes; ", Duration::from_millis(300)));
     assert!(chatty.contains("did not finish"), "{chatty}");
     let absent = ValidationConfig { program: "/no/such/program".into(), ..shell("", PATIENCE) };
@@ -163,22 +163,22 @@ fn every_way_to_die_is_told_with_a_remedy_and_not_kept() {
 fn a_real_child_tries_a_real_model() {
     let add = fs::read(models().join("repository/add/1/model.onnx")).unwrap();
     let bench = Bench::with(&add);
-    let tried = bench.try_out(&real(PATIENCE, 8 * GIB), "lib 1", None).unwrap();
+    let tried = bench.run_validation(&real(PATIENCE, 8 * GIB), "lib 1", None).unwrap();
     assert!(0 < tried.memory_bytes && tried.memory_bytes < GIB, "{tried:?}");
-    // The least that `node.trial_memory_max` may be.
-    bench.try_out(&real(PATIENCE, GIB / 4), "lib 1", None).unwrap();
+    // The minimum of `node.trial_memory_max`.
+    bench.run_validation(&real(PATIENCE, GIB / 4), "lib 1", None).unwrap();
     // A hard limit below that of the validation run, as from systemd's LimitDATA, cannot be raised.
     let mut limited = real(PATIENCE, 64 * GIB);
     limited
         .arguments
         .splice(..0, ["sh", "-c", "ulimit -d 8388608 && exec env \"$@\"", "sh"].map(OsString::from));
-    bench.try_out(&limited, "lib 1", None).unwrap();
+    bench.run_validation(&limited, "lib 1", None).unwrap();
     let broken = Bench::with(b"This is not a model.");
-    let told = broken.refused(&real(PATIENCE, 8 * GIB));
-    assert!(told.starts_with("not an ONNX model"), "{told}");
+    let reason = broken.refused(&real(PATIENCE, 8 * GIB));
+    assert!(reason.starts_with("not an ONNX model"), "{reason}");
 }
 
-/// Takes 32 GiB at load: how much is not in the file, but comes out of a multiplication there.
+/// A model that allocates 32 GiB at load. The size is computed by a multiplication rather than stated in the file.
 fn hungry() -> Vec<u8> {
     let factor = |name: &str, value: i64| {
         let fields = [number(1, 1), number(2, INT64), text(8, name), message(9, &value.to_le_bytes())];
@@ -199,11 +199,11 @@ fn hungry() -> Vec<u8> {
 
 #[test]
 fn a_real_model_kills_a_real_child_and_nobody_else() {
-    // Has ONNX Runtime 1.32 abort: a GatherND whose batch_dims is negative.
+    // Makes ONNX Runtime 1.32 abort: a GatherND whose batch_dims is negative.
     let model = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds/model/aborts.onnx");
     let bench = Bench::with(&fs::read(model).unwrap());
-    let told = bench.refused(&real(PATIENCE, 8 * GIB));
-    assert!(told.starts_with("the model crashed its validation run (signal 6, SIGABRT)"), "{told}");
+    let reason = bench.refused(&real(PATIENCE, 8 * GIB));
+    assert!(reason.starts_with("the model crashed its validation run (signal 6, SIGABRT)"), "{reason}");
 }
 
 #[test]
@@ -218,19 +218,19 @@ fn the_limit_on_memory_holds_what_a_warm_up_takes() {
     let bench = Bench::with(&network.to_bytes());
     let settings = "[batching]\nmode = \"off\"\n[warmup]\nshape = { x = [8192, 1], w = [1, 4096] }\n";
     fs::write(bench.home.path().join("x.toml"), settings).unwrap();
-    bench.try_out(&real(PATIENCE, GIB), "lib 1", None).unwrap();
-    let told = bench.refused(&real(PATIENCE, GIB / 8));
-    assert!(told.contains("a validation run may take 128 MiB: raise node.trial_memory_max"), "{told}");
+    bench.run_validation(&real(PATIENCE, GIB), "lib 1", None).unwrap();
+    let reason = bench.refused(&real(PATIENCE, GIB / 8));
+    assert!(reason.contains("a validation run may take 128 MiB: raise node.trial_memory_max"), "{reason}");
 }
 
 #[test]
 fn a_model_that_takes_all_memory_takes_its_trials_alone() {
     let bench = Bench::with(&hungry());
-    let told = bench.refused(&real(PATIENCE, 4 * GIB));
-    assert!(told.contains("a validation run may take 4096 MiB: raise node.trial_memory_max"), "{told}");
+    let reason = bench.refused(&real(PATIENCE, 4 * GIB));
+    assert!(reason.contains("a validation run may take 4096 MiB: raise node.trial_memory_max"), "{reason}");
 }
 
-/// Counts in a loop to a number that nobody lives to see.
+/// A model that loops practically for ever.
 fn endless() -> Vec<u8> {
     let scalar =
         |field: u8, name: &str, element: u64| message(field, &value(name, &Type::Dims(element, &[])));
@@ -260,8 +260,11 @@ fn endless() -> Vec<u8> {
 #[test]
 fn a_model_that_never_ends_takes_its_trials_time_alone() {
     let bench = Bench::with(&endless());
-    let told = bench.refused(&real(Duration::from_secs(2), 8 * GIB));
-    assert!(told.contains("did not finish within 2s") && told.contains("node.trial_time_max"), "{told}");
+    let reason = bench.refused(&real(Duration::from_secs(2), 8 * GIB));
+    assert!(
+        reason.contains("did not finish within 2s") && reason.contains("node.trial_time_max"),
+        "{reason}"
+    );
 }
 
 #[tokio::test]
@@ -283,6 +286,6 @@ async fn a_model_that_aborts_at_load_leaves_the_node_serving() {
         bad.reason.is_some_and(|reason| reason.contains("crashed its validation run (signal 6, SIGABRT)"))
     );
     assert_eq!(fixture.load("bad").await.unwrap_err().code, FaultCode::ModelRejected);
-    let answer = fixture.send(Request::of("good").floats("x", &[2], &[1.0, 2.0])).await.unwrap();
-    assert_eq!(answer.floats("y"), [1.0, 2.0]);
+    let response = fixture.send(Request::of("good").floats("x", &[2], &[1.0, 2.0])).await.unwrap();
+    assert_eq!(response.floats("y"), [1.0, 2.0]);
 }

@@ -1,4 +1,5 @@
-//! An engine that does as the model file says: `echo`, `hold`, `fail`, `panic`, `hold to open`, anything else is no model.
+//! A mock engine. A model file names its behaviour: `echo`, `hold`, `fail`, `panic`, `hold to open` or `panic to open`.
+//! Anything else fails to load.
 
 use std::{
     fs,
@@ -23,35 +24,35 @@ use tempfile::TempDir;
 /// The engine, and the directory of its models.
 pub(super) struct Workshop {
     home: TempDir,
-    bench: Arc<Bench>,
+    shared: Arc<Shared>,
 }
 
-/// What is going on, and what may go on.
+/// The state that the test shares with the engine and its sessions.
 #[derive(Default)]
-struct Bench {
+struct Shared {
     state: Mutex<State>,
     changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// Runs that were begun.
+    /// The number of started runs.
     begun: usize,
-    /// The first byte of the input of each.
+    /// The first input byte of each run.
     order: Vec<u8>,
-    /// Models whose opening was begun, and was done.
+    /// The number of held opens that have started. `opened` counts all finished opens.
     opening: usize,
     opened: usize,
-    /// How many that are held may go on.
+    /// How many held operations may continue.
     permits: usize,
 }
 
-impl Bench {
-    /// Holds until it may go on, or the brake is on: then false.
-    fn hold(&self, brake: Option<&Brake>, count: impl FnOnce(&mut State)) -> bool {
+impl Shared {
+    /// Blocks until a permit is available. Returns `false` if the run is stopped first.
+    fn hold(&self, stopper: Option<&MockStopper>, count: impl FnOnce(&mut State)) -> bool {
         let mut state = self.state.lock().unwrap();
         count(&mut state);
-        let stopped = || brake.is_some_and(|brake| brake.on.load(Ordering::Acquire));
+        let stopped = || stopper.is_some_and(|stopper| stopper.on.load(Ordering::Acquire));
         let mut state = self.changed.wait_while(state, |state| state.permits == 0 && !stopped()).unwrap();
         if stopped() {
             return false;
@@ -63,15 +64,15 @@ impl Bench {
 
 impl Workshop {
     pub(super) fn with(models: &[(&str, &str)]) -> Self {
-        let workshop = Self { home: tempfile::tempdir().unwrap(), bench: Arc::default() };
-        models.iter().for_each(|(path, does)| workshop.put(path, does));
+        let workshop = Self { home: tempfile::tempdir().unwrap(), shared: Arc::default() };
+        models.iter().for_each(|(path, behaviour)| workshop.put(path, behaviour));
         workshop
     }
 
-    pub(super) fn put(&self, path: &str, does: &str) {
+    pub(super) fn put(&self, path: &str, behaviour: &str) {
         let path = self.home.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, does).unwrap();
+        fs::write(path, behaviour).unwrap();
     }
 
     pub(super) fn models(&self) -> PathBuf {
@@ -79,45 +80,45 @@ impl Workshop {
     }
 
     pub(super) fn engine(&self) -> Arc<dyn Backend> {
-        Arc::new(Tools(Arc::clone(&self.bench)))
+        Arc::new(MockBackend(Arc::clone(&self.shared)))
     }
 
-    /// Whether no engine and no session of this workshop is left.
-    pub(super) fn is_left(&self) -> bool {
-        Arc::strong_count(&self.bench) == 1
+    /// Returns whether all engines and sessions have been dropped.
+    pub(super) fn is_released(&self) -> bool {
+        Arc::strong_count(&self.shared) == 1
     }
 
-    /// Lets so many that are held go on.
+    /// Lets `count` held operations continue.
     pub(super) fn release(&self, count: usize) {
-        self.bench.state.lock().unwrap().permits += count;
-        self.bench.changed.notify_all();
+        self.shared.state.lock().unwrap().permits += count;
+        self.shared.changed.notify_all();
     }
 
-    /// Takes back what was released and nobody used.
-    pub(super) fn take_back(&self) {
-        self.bench.state.lock().unwrap().permits = 0;
+    /// Revokes the unused permits.
+    pub(super) fn revoke_permits(&self) {
+        self.shared.state.lock().unwrap().permits = 0;
     }
 
     pub(super) fn begun(&self) -> usize {
-        self.bench.state.lock().unwrap().begun
+        self.shared.state.lock().unwrap().begun
     }
 
     pub(super) fn order(&self) -> Vec<u8> {
-        self.bench.state.lock().unwrap().order.clone()
+        self.shared.state.lock().unwrap().order.clone()
     }
 
     pub(super) fn opened(&self) -> usize {
-        self.bench.state.lock().unwrap().opened
+        self.shared.state.lock().unwrap().opened
     }
 
     pub(super) fn opening(&self) -> usize {
-        self.bench.state.lock().unwrap().opening
+        self.shared.state.lock().unwrap().opening
     }
 }
 
-struct Tools(Arc<Bench>);
+struct MockBackend(Arc<Shared>);
 
-impl Backend for Tools {
+impl Backend for MockBackend {
     fn scan(&self, model: &Path, _limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
         let bytes = fs::metadata(model).unwrap().len();
         Ok(ScannedModel { sha256: model.display().to_string(), bytes, ..ScannedModel::default() })
@@ -127,7 +128,7 @@ impl Backend for Tools {
         "workshop 1".to_owned()
     }
 
-    /// A run that is held, or that is counted, is that of a test.
+    /// Disables warm-up, so that only the test's own runs are held or counted.
     fn warms_up(&self) -> bool {
         false
     }
@@ -138,56 +139,56 @@ impl Backend for Tools {
     }
 }
 
-impl Tools {
+impl MockBackend {
     fn open_one(&self, model: &Path) -> Result<Box<dyn Session>, OpenError> {
-        let does = fs::read_to_string(model).unwrap();
+        let behaviour = fs::read_to_string(model).unwrap();
         let spec =
             |name: &str| TensorSpec { name: name.to_owned(), datatype: Datatype::Fp32, shape: vec![-1] };
         let signature = Signature { inputs: vec![spec("x")], outputs: vec![spec("y")] };
-        match does.as_str() {
+        match behaviour.as_str() {
             "echo" | "hold" | "panic" | "fail" => {}
             "hold to open" => _ = self.0.hold(None, |state| state.opening += 1),
             "panic to open" => panic!("a defect in the engine"),
             other => return Err(OpenError::NotAModel(other.to_owned())),
         }
         self.0.state.lock().unwrap().opened += 1;
-        let brake = Arc::new(Brake { on: AtomicBool::new(false), bench: Arc::clone(&self.0) });
-        Ok(Box::new(Lathe { does, signature, brake, bench: Arc::clone(&self.0) }))
+        let stopper = Arc::new(MockStopper { on: AtomicBool::new(false), shared: Arc::clone(&self.0) });
+        Ok(Box::new(MockSession { behaviour, signature, stopper, shared: Arc::clone(&self.0) }))
     }
 }
 
-struct Lathe {
-    does: String,
+struct MockSession {
+    behaviour: String,
     signature: Signature,
-    brake: Arc<Brake>,
-    bench: Arc<Bench>,
+    stopper: Arc<MockStopper>,
+    shared: Arc<Shared>,
 }
 
-/// A run here ends by itself.
-pub(super) struct NoBrake;
+/// A stopper for runs that end by themselves.
+pub(super) struct NoopStopper;
 
-impl Stopper for NoBrake {
+impl Stopper for NoopStopper {
     fn stop(&self) {}
 
     fn reset(&self) {}
 }
 
-/// Ends the runs of one session that are held, until it is reset.
-struct Brake {
+/// Aborts one session's held runs until it is reset.
+struct MockStopper {
     on: AtomicBool,
-    bench: Arc<Bench>,
+    shared: Arc<Shared>,
 }
 
-impl Brake {
+impl MockStopper {
     fn set(&self, on: bool) {
         // Under the lock, so that a run which begins to wait sees it.
-        let _state = self.bench.state.lock().unwrap();
+        let _state = self.shared.state.lock().unwrap();
         self.on.store(on, Ordering::Release);
-        self.bench.changed.notify_all();
+        self.shared.changed.notify_all();
     }
 }
 
-impl Stopper for Brake {
+impl Stopper for MockStopper {
     fn stop(&self) {
         self.set(true);
     }
@@ -197,26 +198,26 @@ impl Stopper for Brake {
     }
 }
 
-impl Session for Lathe {
+impl Session for MockSession {
     fn signature(&self) -> &Signature {
         &self.signature
     }
 
     fn stopper(&self) -> Arc<dyn Stopper> {
-        Arc::clone(&self.brake) as _
+        Arc::clone(&self.stopper) as _
     }
 
     fn run(&mut self, inputs: &[Tensor], _wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
-        self.bench.state.lock().unwrap().order.extend(inputs.first().and_then(|input| input.bytes.first()));
-        match self.does.as_str() {
+        self.shared.state.lock().unwrap().order.extend(inputs.first().and_then(|input| input.bytes.first()));
+        match self.behaviour.as_str() {
             "hold" => {
-                if !self.bench.hold(Some(&self.brake), |state| state.begun += 1) {
+                if !self.shared.hold(Some(&self.stopper), |state| state.begun += 1) {
                     return Err(RunError::Stopped);
                 }
             }
             "panic" => panic!("a defect in the engine"),
             "fail" => return Err(RunError::Failed("it always fails".to_owned())),
-            _ => self.bench.state.lock().unwrap().begun += 1,
+            _ => self.shared.state.lock().unwrap().begun += 1,
         }
         Ok(vec![Tensor { name: "y".to_owned(), ..inputs[0].clone() }])
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{
     Worker,
-    work::{AnsweredRun, Work, running},
+    work::{RunSummary, Work, running},
 };
 use crate::{
     pipeline::{BoundPipeline, PipelineInput, StepOutput, StepTerms, StopSignal, decode},
@@ -19,47 +19,47 @@ use crate::{
 };
 
 impl Worker {
-    /// Serves a pipeline's requests until the version is dropped and nobody waits.
+    /// Serves a pipeline's requests until the version is dropped and its queue is drained.
     pub(crate) fn coordinate(self, pipeline: Arc<BoundPipeline>) {
         yield_to_the_network();
         let stop = Arc::new(StopSignal::new());
-        self.post.slot.renew(Arc::clone(&stop) as _);
-        while let Some(batch) = self.post.scheduler.next() {
-            let work = Work { post: &self.post, taken: Instant::now() };
+        self.resources.slot.renew(Arc::clone(&stop) as _);
+        while let Some(batch) = self.resources.scheduler.next() {
+            let work = Work { resources: &self.resources, taken: Instant::now() };
             let priority = batch.first().map_or(0, |first| first.meta.priority);
             for job in work.wanted(batch) {
                 work.coordinate(&pipeline, job, priority, &stop);
             }
         }
-        // Before the worker's guards: whoever waits for its end expects the steps' models to be released.
+        // Dropped before the worker's guards: a thread that waits for those expects the step models to be released.
         drop(pipeline);
     }
 }
 
 impl Work<'_> {
     fn coordinate(self, pipeline: &BoundPipeline, mut job: QueuedRequest, priority: u8, stop: &StopSignal) {
-        let post = self.post;
+        let resources = self.resources;
         Permit::start_batch([&mut job.permit], self.taken);
-        post.slot.begin([running(&job)]);
-        post.watch.by(job.deadline);
+        resources.slot.begin([running(&job)]);
+        resources.canceller.wake_by(job.deadline);
         // A cancellation between the queue and the slot was seen by neither.
         if job.reply.cancelled().is_set() {
-            post.watch.look();
+            resources.canceller.wake();
         }
         let outcome = guarded(|| self.steps(pipeline, &mut job, priority, stop));
-        let stopped = post.slot.end();
+        let stopped = resources.slot.end();
         let took = self.taken.elapsed();
         match outcome.unwrap_or_else(|_| Err(self.panicked())) {
             Ok(StepOutput { tensors, ran, saved }) => {
                 job.permit.record_run(took + saved.estimate, 1);
                 let run = Run { rows: 1, input: took.saturating_sub(ran), infer: ran, ..Run::default() };
                 let queue = self.taken.saturating_duration_since(job.arrived);
-                post.counters.answered(&[run], queue, job.arrived.elapsed(), now_ms());
-                self.answer(job, tensors, &AnsweredRun { took, saved, batch: 1 });
+                resources.counters.record_success(&[run], queue, job.arrived.elapsed(), now_ms());
+                self.answer(job, tensors, &RunSummary { took, saved, batch: 1 });
             }
             Err(fault) => {
                 if stopped {
-                    post.counters.stopped();
+                    resources.counters.stopped();
                     job.permit.record_aborted_run(took);
                 }
                 self.fail(job, &fault, &[], took);
@@ -78,12 +78,12 @@ impl Work<'_> {
             return Err(Fault::new(FaultCode::Internal, "a pipeline was given the request of another model"));
         };
         let is_line = job.permit.is_line();
-        // Also between two steps, where other work would begin a run that the next step has to share the cores with.
+        // The cores stay reserved between steps, or other work would start a run that competes with the next step.
         let _reserved = is_line.then(|| {
             let cores = pipeline.stable.steps.iter().map(|step| step.model.line_cores).max();
-            self.post.instances.line().reserve(cores.unwrap_or(1))
+            self.resources.instances.line().reserve(cores.unwrap_or(1))
         });
-        let image = self.post.instances.on_one_core(|| decode(&pipeline.stable, &fitting.inputs))?;
+        let image = self.resources.instances.on_one_core(|| decode(&pipeline.stable, &fitting.inputs))?;
         job.permit.await_steps();
         let terms = StepTerms { caller: job.permit.caller(), priority, is_line, deadline: job.deadline };
         let input = PipelineInput { image, inputs: &fitting.inputs, params: &call.params };

@@ -1,4 +1,4 @@
-//! Several calls as one run of the model.
+//! Runs several calls as one batch.
 
 use lineside_node_runtime::backend::{RunError, Session, guarded};
 use lineside_node_tasks::{Request, Run, TaskContext, TaskError, check::TensorRequest};
@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{
-    Post,
-    work::{AnsweredRun, Work, running, still_wanted},
+    WorkerResources,
+    work::{RunSummary, Work, check_active, running},
 };
 use crate::{
     elastic::ElasticSession,
@@ -19,117 +19,126 @@ use crate::{
     tensor_batch::{SplitError, join, split},
 };
 
-/// What became of calls that were to run together.
-pub(super) enum JointRun {
-    /// Everybody has been answered.
-    Answered,
-    /// Each is to run alone.
-    Apart(Vec<QueuedRequest>),
-    /// The engine panicked, in its words. Everybody has been answered.
+/// The outcome of a batch.
+pub(super) enum BatchOutcome {
+    /// Every call has had a response.
+    Completed,
+    /// The calls must run one by one.
+    RunSingly(Vec<QueuedRequest>),
+    /// The engine panicked with this message. Every call has had a response.
     Panicked(String),
 }
 
-/// Why calls did not run together.
-enum NoJointRun {
-    /// They cannot be put together.
+/// Why a batch failed.
+enum BatchError {
+    /// The inputs cannot be concatenated.
     NotJoined(InvalidTensor),
-    /// The model failed on them. One of them may be the cause, and the others must not bear it.
+    /// The model failed. A single call may be the cause, and must not fail the others.
     Failed(TaskError),
-    /// The model does not treat its rows one by one.
+    /// The model does not treat rows independently.
     Unsplittable(SplitError),
 }
 
-/// What one call asks of a run.
-struct Part<'a> {
+/// One call of a batch.
+struct BatchItem<'a> {
     fitting: &'a TensorRequest,
     classes: &'a [Option<u32>],
     rows: u64,
 }
 
-/// What each call gets, and the run.
+/// The result of each call, and the run's statistics.
 type Outcome = (Vec<Result<Vec<Tensor>, TaskError>>, Run);
 
 impl Work<'_> {
-    /// Runs several calls as one and answers each.
-    pub(super) fn together(mut self, session: &mut dyn Session, mut jobs: Vec<QueuedRequest>) -> JointRun {
+    /// Runs several calls as one batch, and responds to each.
+    pub(super) fn run_batch(
+        mut self,
+        session: &mut dyn Session,
+        mut jobs: Vec<QueuedRequest>,
+    ) -> BatchOutcome {
         Permit::start_batch(jobs.iter_mut().map(|job| &mut job.permit), self.taken);
-        let Some(parts) = parts(&jobs) else { return JointRun::Apart(jobs) };
-        let rows: Vec<u64> = parts.iter().map(|part| part.rows).collect();
-        let Post { slot, watch, counters, instances, queue, .. } = self.post;
-        let wanted = || wanted_by_any(&jobs);
+        let Some(items) = batch_items(&jobs) else { return BatchOutcome::RunSingly(jobs) };
+        let rows: Vec<u64> = items.iter().map(|item| item.rows).collect();
+        let WorkerResources { slot, canceller, counters, instances, queue, .. } = self.resources;
+        let wanted = || check_any_active(&jobs);
         slot.begin(jobs.iter().map(running));
-        jobs.iter().map(|job| job.deadline).max().into_iter().for_each(|last| watch.by(last));
+        jobs.iter().map(|job| job.deadline).max().into_iter().for_each(|last| canceller.wake_by(last));
         let mut begun = Instant::now();
         // An inspection is never batched.
         let mut session = ElasticSession::new(session, instances, slot, queue, false);
-        let mut turn = TaskContext::new(&mut session, &wanted);
-        let outcome = guarded(|| self.joined(&parts, &rows, &mut turn));
+        let mut context = TaskContext::new(&mut session, &wanted);
+        let outcome = guarded(|| self.joined(&items, &rows, &mut context));
         let stopped = slot.end();
-        let ran = turn.into_runs();
+        let ran = context.into_runs();
         self.count_as_queued(session.paused(), &mut begun);
         let saved = session.finish();
         let took = begun.elapsed();
         match outcome {
             Ok(Ok((outputs, run))) => {
-                self.answer_each(jobs, outputs, &rows, &run, saved);
-                JointRun::Answered
+                self.respond_to_each(jobs, outputs, &rows, &run, saved);
+                BatchOutcome::Completed
             }
-            Ok(Err(NoJointRun::Failed(TaskError::Run(RunError::Stopped)))) if stopped => {
+            Ok(Err(BatchError::Failed(TaskError::Run(RunError::Stopped)))) if stopped => {
                 counters.stopped();
                 if let Some(first) = jobs.first() {
                     first.permit.record_aborted_run(took);
                 }
                 jobs.into_iter().for_each(|job| self.fail_stopped(job, &[], took));
-                JointRun::Answered
+                BatchOutcome::Completed
             }
-            Ok(Err(parted)) => {
+            Ok(Err(error)) => {
                 counters.ran(&ran, now_ms());
-                self.parted(&parted, rows.iter().sum());
-                JointRun::Apart(jobs)
+                self.handle_batch_error(&error, rows.iter().sum());
+                BatchOutcome::RunSingly(jobs)
             }
             Err(panic) => {
                 let fault = self.panicked();
                 let took = self.taken.elapsed();
                 jobs.into_iter().for_each(|job| self.fail(job, &fault, &[], took));
-                JointRun::Panicked(panic)
+                BatchOutcome::Panicked(panic)
             }
         }
     }
 
     fn joined(
         self,
-        parts: &[Part<'_>],
+        items: &[BatchItem<'_>],
         rows: &[u64],
-        turn: &mut TaskContext<'_>,
-    ) -> Result<Outcome, NoJointRun> {
-        let inputs: Vec<&[Tensor]> = parts.iter().map(|part| &part.fitting.inputs[..]).collect();
-        let inputs = turn.prepare(|| join(&inputs)).map_err(NoJointRun::NotJoined)?;
-        let wanted = wanted(parts);
-        let outputs = turn.run(&inputs, &wanted, rows.iter().sum()).map_err(NoJointRun::Failed)?;
-        let each = turn.finish(|| {
+        context: &mut TaskContext<'_>,
+    ) -> Result<Outcome, BatchError> {
+        let inputs: Vec<&[Tensor]> = items.iter().map(|item| &item.fitting.inputs[..]).collect();
+        let inputs = context.prepare(|| join(&inputs)).map_err(BatchError::NotJoined)?;
+        let wanted = wanted(items);
+        let outputs = context.run(&inputs, &wanted, rows.iter().sum()).map_err(BatchError::Failed)?;
+        let each = context.finish(|| {
             let split = split(&outputs, rows)?;
             Ok(split
                 .into_iter()
-                .zip(parts)
-                .map(|(outputs, part)| self.part(part, &wanted, outputs))
+                .zip(items)
+                .map(|(outputs, item)| self.select_outputs(item, &wanted, outputs))
                 .collect())
         });
-        Ok((each.map_err(NoJointRun::Unsplittable)?, turn.last().unwrap_or_default()))
+        Ok((each.map_err(BatchError::Unsplittable)?, context.last().unwrap_or_default()))
     }
 
-    /// What one call asked for, out of its rows of all outputs.
-    fn part(self, part: &Part<'_>, all: &[usize], outputs: Vec<Tensor>) -> Result<Vec<Tensor>, TaskError> {
-        let outputs = if part.fitting.wanted == all {
+    /// Selects the outputs that one call requested from its rows of all outputs.
+    fn select_outputs(
+        self,
+        item: &BatchItem<'_>,
+        all: &[usize],
+        outputs: Vec<Tensor>,
+    ) -> Result<Vec<Tensor>, TaskError> {
+        let outputs = if item.fitting.wanted == all {
             outputs
         } else {
             let at = |index: &usize| all.iter().position(|one| one == index);
             let of = |index| at(index).and_then(|at| outputs.get(at)).cloned();
-            part.fitting.wanted.iter().filter_map(of).collect()
+            item.fitting.wanted.iter().filter_map(of).collect()
         };
-        self.post.tasks.classified(part.fitting, part.classes, outputs)
+        self.resources.tasks.classified(item.fitting, item.classes, outputs)
     }
 
-    fn answer_each(
+    fn respond_to_each(
         self,
         jobs: Vec<QueuedRequest>,
         outputs: Vec<Result<Vec<Tensor>, TaskError>>,
@@ -138,7 +147,7 @@ impl Work<'_> {
         saved: SavedTime,
     ) {
         let took = self.taken.elapsed();
-        self.post.counters.ran(std::slice::from_ref(run), now_ms());
+        self.resources.counters.ran(std::slice::from_ref(run), now_ms());
         if let Some(first) = jobs.first() {
             first.permit.record_run(took + saved.estimate, jobs.len());
         }
@@ -147,20 +156,20 @@ impl Work<'_> {
                 Ok(outputs) => {
                     let queue = self.taken.saturating_duration_since(job.arrived);
                     let own = Run { rows: *rows, ..*run };
-                    self.post.counters.answered_of(&own, queue, job.arrived.elapsed());
-                    self.answer(job, outputs, &AnsweredRun { took, saved, batch: run.rows });
+                    self.resources.counters.record_batched_success(&own, queue, job.arrived.elapsed());
+                    self.answer(job, outputs, &RunSummary { took, saved, batch: run.rows });
                 }
                 Err(failure) => self.fail(job, &self.fault(failure, true), &[], took),
             }
         }
     }
 
-    /// Learns from a run that failed: what cannot be joined is not tried again and again.
-    fn parted(self, parted: &NoJointRun, rows: u64) {
-        let id = &self.post.id;
-        let scheduler = &self.post.scheduler;
-        match parted {
-            NoJointRun::Unsplittable(reason) => {
+    /// Logs a failed batch, and lowers the maximum batch size if the failure would recur.
+    fn handle_batch_error(self, error: &BatchError, rows: u64) {
+        let id = &self.resources.id;
+        let scheduler = &self.resources.scheduler;
+        match error {
+            BatchError::Unsplittable(reason) => {
                 if scheduler.limit_batch_size(1) {
                     warn!(
                         model = %id.name, version = %id.version, %reason,
@@ -168,38 +177,38 @@ impl Work<'_> {
                     );
                 }
             }
-            NoJointRun::Failed(TaskError::Run(RunError::TooLarge { bytes, max })) => {
+            BatchError::Failed(TaskError::Run(RunError::TooLarge { bytes, max })) => {
                 if scheduler.limit_batch_size(rows / 2) {
                     debug!(model = %id.name, version = %id.version, rows, bytes, max, "maximum batch size reduced");
                 }
             }
-            NoJointRun::Failed(failure) => debug!(model = %id.name, ?failure, "a batch failed"),
-            NoJointRun::NotJoined(reason) => {
+            BatchError::Failed(failure) => debug!(model = %id.name, ?failure, "a batch failed"),
+            BatchError::NotJoined(reason) => {
                 debug!(model = %id.name, %reason, "requests could not be batched");
             }
         }
     }
 }
 
-/// Whether the run of these calls is wanted: as long as one of them is.
-fn wanted_by_any(jobs: &[QueuedRequest]) -> Result<(), Fault> {
-    let wanted = jobs.iter().map(still_wanted).find(Result::is_ok);
-    wanted.unwrap_or_else(|| jobs.first().map_or(Ok(()), still_wanted))
+/// Succeeds as long as any call of the batch is neither cancelled nor expired.
+fn check_any_active(jobs: &[QueuedRequest]) -> Result<(), Fault> {
+    let wanted = jobs.iter().map(check_active).find(Result::is_ok);
+    wanted.unwrap_or_else(|| jobs.first().map_or(Ok(()), check_active))
 }
 
-/// What the calls ask for; `None` when one of them does not bring the model's own tensors.
-fn parts(jobs: &[QueuedRequest]) -> Option<Vec<Part<'_>>> {
-    let parts = jobs.iter().map(|job| match &job.request {
-        Request::Tensors { fitting, classes, rows } => Some(Part { fitting, classes, rows: *rows }),
+/// Returns the batch items, or `None` if any call is a task request.
+fn batch_items(jobs: &[QueuedRequest]) -> Option<Vec<BatchItem<'_>>> {
+    let items = jobs.iter().map(|job| match &job.request {
+        Request::Tensors { fitting, classes, rows } => Some(BatchItem { fitting, classes, rows: *rows }),
         Request::Task(_) => None,
     });
-    parts.collect()
+    items.collect()
 }
 
-/// The outputs that any of them wants; where all want the same, in their order.
-fn wanted(parts: &[Part<'_>]) -> Vec<usize> {
+/// Returns the union of the requested outputs. If all calls request the same, their order is preserved.
+fn wanted(items: &[BatchItem<'_>]) -> Vec<usize> {
     let mut all = Vec::new();
-    for index in parts.iter().flat_map(|part| &part.fitting.wanted) {
+    for index in items.iter().flat_map(|item| &item.fitting.wanted) {
         if !all.contains(index) {
             all.push(*index);
         }

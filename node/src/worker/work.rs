@@ -1,4 +1,4 @@
-//! One call in the hands of a worker: its run, and its answer.
+//! Runs a single call on a worker, and sends its response.
 
 use std::time::Duration;
 
@@ -11,72 +11,74 @@ use lineside_wire::{
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::Post;
+use super::WorkerResources;
 use crate::{
     batcher::WaitingRequest,
-    cancellation::{RunningCall, unwanted},
+    cancellation::{RunningCall, fault_if_abandoned},
     elastic::ElasticSession,
     reply::{Reply, SavedTime, response_parts},
     request::QueuedRequest,
     statistics::now_ms,
 };
 
-/// What a worker took up at one time.
+/// The context of the calls that a worker dequeued together.
 #[derive(Clone, Copy)]
 pub(super) struct Work<'a> {
-    pub(super) post: &'a Post,
+    pub(super) resources: &'a WorkerResources,
     pub(super) taken: Instant,
 }
 
-/// How an answered call was run.
-pub(super) struct AnsweredRun {
-    /// Time of the run, or runs.
+/// The run statistics for a call's response.
+pub(super) struct RunSummary {
+    /// The total time of the call's runs.
     pub(super) took: Duration,
 
     pub(super) saved: SavedTime,
-    /// Rows that ran together with the call's; 1 where it was not joined with others.
+    /// The rows of the call's batch; 1 if it was not batched.
     pub(super) batch: u64,
 }
 
 impl Work<'_> {
-    /// Those for which somebody waits; the others are answered.
+    /// Fails the cancelled and expired requests, and returns the others.
     pub(super) fn wanted(self, batch: Vec<WaitingRequest<QueuedRequest>>) -> Vec<QueuedRequest> {
-        let wanted =
-            |waiting: WaitingRequest<QueuedRequest>| match unwanted(&self.post.id.name, &waiting, self.taken)
-            {
-                None => Some(waiting.job),
-                Some(fault) => {
-                    self.turn_away(waiting.job, &fault);
-                    None
-                }
-            };
+        let wanted = |waiting: WaitingRequest<QueuedRequest>| match fault_if_abandoned(
+            &self.resources.id.name,
+            &waiting,
+            self.taken,
+        ) {
+            None => Some(waiting.job),
+            Some(fault) => {
+                self.reject(waiting.job, &fault);
+                None
+            }
+        };
         batch.into_iter().filter_map(wanted).collect()
     }
 
-    /// Answers a call for which nothing was run.
-    pub(super) fn turn_away(self, job: QueuedRequest, fault: &Fault) {
+    /// Fails a call that has not run.
+    pub(super) fn reject(self, job: QueuedRequest, fault: &Fault) {
         if fault.code != FaultCode::Cancelled {
             job.permit.record_delay(self.taken);
         }
-        self.post.counters.dropped(fault, job.arrived.elapsed());
-        self.tell(job, fault, Duration::ZERO);
+        self.resources.counters.dropped(fault, job.arrived.elapsed());
+        self.send_fault(job, fault, Duration::ZERO);
     }
 
-    /// Runs and answers one call, whose place has begun.
+    /// Runs one call, whose permit is already marked as running, and responds.
     ///
     /// # Errors
-    /// The engine panicked, in its words. The caller has been answered.
-    pub(super) fn alone(mut self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
-        let Post { slot, watch, instances, queue, .. } = self.post;
+    /// Returns the message if the engine panicked. The call has had a response.
+    pub(super) fn run_single(mut self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
+        let WorkerResources { slot, canceller, instances, queue, .. } = self.resources;
         let mut begun = Instant::now();
-        let still_wanted = || still_wanted(&job);
+        let check_active = || check_active(&job);
         slot.begin([running(&job)]);
-        watch.by(job.deadline);
+        canceller.wake_by(job.deadline);
         let mut session = ElasticSession::new(session, instances, slot, queue, job.permit.is_line());
-        let mut turn = TaskContext::new(&mut session, &still_wanted);
-        let outcome = guarded(|| self.outputs(&job, &mut turn));
+        let mut context = TaskContext::new(&mut session, &check_active);
+        let outcome = guarded(|| self.outputs(&job, &mut context));
         let stopped = slot.end();
-        let runs = turn.into_runs();
+        let runs = context.into_runs();
         self.count_as_queued(session.paused(), &mut begun);
         let saved = session.finish();
         let took = begun.elapsed();
@@ -84,20 +86,20 @@ impl Work<'_> {
             Ok(Ok(outputs)) => {
                 // The queue predicts waiting times, and a request that has waited gets one core.
                 job.permit.record_run(took + saved.estimate, 1);
-                // Before the answer: who reads the statistics after it finds the call there.
+                // Recorded before the response, so that statistics read afterwards include the call.
                 let queue = self.taken.saturating_duration_since(job.arrived);
-                self.post.counters.answered(&runs, queue, job.arrived.elapsed(), now_ms());
-                self.answer(job, outputs, &AnsweredRun { took, saved, batch: 1 });
+                self.resources.counters.record_success(&runs, queue, job.arrived.elapsed(), now_ms());
+                self.answer(job, outputs, &RunSummary { took, saved, batch: 1 });
                 Ok(())
             }
             Ok(Err(TaskError::Run(RunError::Stopped))) if stopped => {
-                self.post.counters.stopped();
+                self.resources.counters.stopped();
                 job.permit.record_aborted_run(took);
                 self.fail_stopped(job, &runs, took);
                 Ok(())
             }
             Ok(Err(failure)) => {
-                // What was refused before the model ran says nothing of how long a run takes.
+                // A call that was rejected before the model ran is not a sample of the run time.
                 if !matches!(failure, TaskError::Sent(_) | TaskError::Stopped(_)) {
                     job.permit.record_run(took, 1);
                 }
@@ -111,7 +113,7 @@ impl Work<'_> {
         }
     }
 
-    /// Moves the start of a run behind its pause, which must neither slow a canary nor inflate predicted waits.
+    /// Counts a run's pause as queue delay, since it must neither slow a canary nor inflate predicted waits.
     pub(super) fn count_as_queued(&mut self, pause: Duration, begun: &mut Instant) {
         if !pause.is_zero() {
             self.taken += pause;
@@ -119,38 +121,38 @@ impl Work<'_> {
         }
     }
 
-    /// What a call asks for. One of a sequence runs on its state.
-    fn outputs(self, job: &QueuedRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
-        let Post { tasks, sequences, .. } = self.post;
+    /// Computes a call's outputs, with the state of its sequence if it has one.
+    fn outputs(self, job: &QueuedRequest, context: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
+        let WorkerResources { tasks, sequences, .. } = self.resources;
         let (Some(step), Some(sequences)) = (&job.step, sequences) else {
-            return tasks.run(&job.request, turn);
+            return tasks.run(&job.request, context);
         };
         let begun = sequences.begin(step, Instant::now()).map_err(TaskError::Stopped)?;
         let no_tensors = || TaskError::Sent("a request of a sequence must contain raw tensors".to_owned());
-        let request = begun.around(&job.request).ok_or_else(no_tensors)?;
-        let outputs = tasks.run(&request, turn)?;
-        begun.keep(outputs, Instant::now()).map_err(TaskError::Stopped)
+        let request = begun.with_state(&job.request).ok_or_else(no_tensors)?;
+        let outputs = tasks.run(&request, context)?;
+        begun.commit(outputs, Instant::now()).map_err(TaskError::Stopped)
     }
 
     pub(super) fn panicked(self) -> Fault {
-        let text = format!("the backend panicked while {} ran; see the node's log", self.post.id.name);
+        let text = format!("the backend panicked while {} ran; see the node's log", self.resources.id.name);
         Fault::new(FaultCode::Internal, text)
     }
 
     pub(super) fn fault(self, failure: TaskError, ran: bool) -> Fault {
-        let name = &self.post.id.name;
+        let name = &self.resources.id.name;
         match failure {
             TaskError::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => {
                 Fault::new(FaultCode::InferenceFailed, format!("{name} failed on this input: {error}"))
             }
             TaskError::Run(RunError::Killed(end)) => {
-                let version = self.post.id.version;
+                let version = self.resources.id.version;
                 warn!(model = %name, %version, end, "an input crashed the process of this isolated model");
                 let text = format!(
                     "{name} crashed on this input and ended the process that ran it ({end}); no other call \
                      was affected, and a retry would fail the same way"
                 );
-                // Not "yes", which asks for another node's opinion: it would lose a process, too.
+                // `Yes` would trigger a retry on another node, whose process would crash too.
                 Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::InferenceFailed, text) }
             }
             TaskError::Run(error @ RunError::TooLarge { .. }) => {
@@ -170,20 +172,20 @@ impl Work<'_> {
         }
     }
 
-    /// Sends an answer, and keeps it where the call says so.
-    pub(super) fn answer(self, mut job: QueuedRequest, mut outputs: Vec<Tensor>, ran: &AnsweredRun) {
-        if let (Some(key), Some(cache)) = (job.cache_key.take(), &self.post.cache) {
+    /// Sends a response, and caches it if the call has a cache key.
+    pub(super) fn answer(self, mut job: QueuedRequest, mut outputs: Vec<Tensor>, ran: &RunSummary) {
+        if let (Some(key), Some(cache)) = (job.cache_key.take(), &self.resources.cache) {
             cache.put(key, &outputs);
         }
-        let (sent, mut parameters) = response_parts(&outputs, self.post.execution.as_ref());
-        if self.post.instances.line().was_reserved_since(job.arrived) && !job.permit.is_line() {
+        let (sent, mut parameters) = response_parts(&outputs, self.resources.execution.as_ref());
+        if self.resources.instances.line().was_reserved_since(job.arrived) && !job.permit.is_line() {
             parameters.insert(YIELDED_PARAMETER.to_owned(), Parameter::Bool(true));
         }
         outputs.truncate(sent.len());
         let (outputs, payload) = into_payload(outputs);
         let result = InferResult {
-            model: self.post.id.name.clone(),
-            version: self.post.id.version,
+            model: self.resources.id.name.clone(),
+            version: self.resources.id.version,
             outputs,
             parameters,
         };
@@ -195,25 +197,25 @@ impl Work<'_> {
     }
 
     pub(super) fn fail(self, job: QueuedRequest, fault: &Fault, runs: &[Run], took: Duration) {
-        self.post.counters.failed(fault, runs, job.arrived.elapsed(), now_ms());
-        self.tell(job, fault, took);
+        self.resources.counters.failed(fault, runs, job.arrived.elapsed(), now_ms());
+        self.send_fault(job, fault, took);
     }
 
-    /// Answers a call whose run was stopped, because nobody waits for it any more.
+    /// Fails a call whose run was aborted by cancellation or timeout.
     pub(super) fn fail_stopped(self, job: QueuedRequest, runs: &[Run], took: Duration) {
         let fault = if job.reply.cancelled().is_set() { cancelled() } else { timed_out() };
         self.fail(job, &fault, runs, took);
     }
 
-    fn tell(self, mut job: QueuedRequest, fault: &Fault, took: Duration) {
-        let report = self.report(&mut job, &AnsweredRun { took, saved: SavedTime::default(), batch: 1 });
+    fn send_fault(self, mut job: QueuedRequest, fault: &Fault, took: Duration) {
+        let report = self.report(&mut job, &RunSummary { took, saved: SavedTime::default(), batch: 1 });
         job.reply.fail(fault, Some(&report));
     }
 
-    fn report(self, job: &mut QueuedRequest, ran: &AnsweredRun) -> RunReport {
+    fn report(self, job: &mut QueuedRequest, ran: &RunSummary) -> RunReport {
         let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         RunReport {
-            node: self.post.node,
+            node: self.resources.node,
             load: job.permit.finish(),
             queue_us: us(self.taken.saturating_duration_since(job.arrived)),
             run_us: us(ran.took),
@@ -223,7 +225,7 @@ impl Work<'_> {
     }
 }
 
-/// What the watch knows of a call that runs.
+/// Returns the canceller's view of a running call.
 pub(super) fn running(job: &QueuedRequest) -> RunningCall {
     RunningCall { cancelled: job.reply.cancelled(), deadline: job.deadline }
 }
@@ -237,8 +239,8 @@ fn timed_out() -> Fault {
     Fault::new(FaultCode::DeadlineExceededRunning, text)
 }
 
-/// Whether anybody waits for the rest of a call that is being worked on.
-pub(super) fn still_wanted(job: &QueuedRequest) -> Result<(), Fault> {
+/// Fails if a running call has been cancelled or has expired.
+pub(super) fn check_active(job: &QueuedRequest) -> Result<(), Fault> {
     if job.reply.cancelled().is_set() {
         return Err(cancelled());
     }

@@ -211,7 +211,7 @@ impl Step<'_> {
         if self.chance(0.7) {
             return y;
         }
-        // It keeps the rows only if the window keeps the size.
+        // The reshape keeps the rows only if the window keeps the size.
         let features = self.list(&[-1, self.shape[1..].iter().product()]);
         self.node("Reshape", &[&y, &features], [])
     }

@@ -10,7 +10,7 @@ use super::random_graph::{
 pub(super) struct Step<'a> {
     pub(super) graph: RandomGraph,
     pub(super) rng: &'a mut StdRng,
-    /// Of the value that the step reads.
+    /// The shape of the value that the step reads.
     pub(super) shape: Vec<i64>,
 }
 
@@ -95,7 +95,7 @@ impl Step<'_> {
         self.weights(&dims)
     }
 
-    /// Returns its first output.
+    /// Adds a node, and returns its first output.
     pub(super) fn node(
         &mut self,
         operator: &'static str,
@@ -119,7 +119,7 @@ impl Step<'_> {
         self.graph.nodes.last_mut().unwrap()
     }
 
-    /// Gives the last node so many outputs, and returns one of them. All but the first have `_` in their names.
+    /// Gives the last node `count` outputs, and returns one of them. All but the first have `_` in their names.
     pub(super) fn any_output(&mut self, count: usize) -> String {
         let (at, first) = (self.rng.random_range(0..count), self.last().outputs[0].clone());
         self.last().outputs.extend((1..count).map(|at| format!("{first}_{at}")));

@@ -9,7 +9,7 @@ use image::{
 use lineside_wire::{Datatype, FaultCode, ModelState, ModelVersion, Parameter, Task, bytes_tensor};
 use serde_json::json;
 
-use super::{LAMP, floor, lamp, png, prediction, put, reason, refused};
+use super::{LAMP, lamp, png, prediction, put, reason, refused, start_node};
 use crate::tests::{
     graph::{FLOAT, Network, Type, one_node, with_metadata},
     onnx::{models, samples},
@@ -27,7 +27,7 @@ fn jpeg(width: u32, height: u32, colour: [u8; 3]) -> Vec<u8> {
 #[tokio::test]
 async fn an_image_gets_labels_and_a_word() {
     let home = lamp(LAMP);
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     assert_eq!(fixture.state("lamp", 1).tasks, [Task::Predict]);
     let send = |file: Vec<u8>| fixture.send(Request::of("lamp").image(&file));
 
@@ -47,41 +47,41 @@ async fn an_image_gets_labels_and_a_word() {
     let red = prediction(&send(jpeg(123, 45, [250, 20, 20])).await.unwrap());
     assert_eq!((&red["labels"][0]["label"], &red["verdict"]), (&json!("red"), &json!("NOK")));
 
-    let ask = Request::of("lamp").image(&png(8, 8, [51, 255, 0]));
-    let two = ask.clone().parameter("top_k", Parameter::Integer(2));
+    let request = Request::of("lamp").image(&png(8, 8, [51, 255, 0]));
+    let two = request.clone().parameter("top_k", Parameter::Integer(2));
     assert_eq!(prediction(&fixture.send(two).await.unwrap())["labels"].as_array().unwrap().len(), 2);
-    let high = ask.parameter("threshold", Parameter::Number(0.5));
+    let high = request.parameter("threshold", Parameter::Number(0.5));
     let high = prediction(&fixture.send(high).await.unwrap());
     assert_eq!((high["labels"].as_array().unwrap().len(), &high["verdict"]), (1, &json!("OK")));
 }
 
 #[tokio::test]
 async fn the_sample_models_judge_their_sample_pictures() {
-    let fixture = floor(&models().join("repository")).await;
+    let fixture = start_node(&models().join("repository")).await;
     assert_eq!(fixture.state("color", 1).tasks, [Task::Predict]);
     assert_eq!(fixture.state("embed", 1).tasks, [Task::Embed]);
     assert_eq!(fixture.state("add", 1).tasks, []);
     for image in samples("color/labels.json")["images"].as_array().unwrap() {
         let file = fs::read(models().join("samples/color").join(image["file"].as_str().unwrap())).unwrap();
-        let told = prediction(&fixture.send(Request::of("color").image(&file)).await.unwrap());
-        assert_eq!((&told["labels"][0]["label"], &told["verdict"]), (&image["label"], &image["verdict"]));
-        let off = told["labels"][0]["score"].as_f64().unwrap() - image["score"].as_f64().unwrap();
-        assert!(off.abs() < 1e-3, "{told}");
+        let result = prediction(&fixture.send(Request::of("color").image(&file)).await.unwrap());
+        assert_eq!((&result["labels"][0]["label"], &result["verdict"]), (&image["label"], &image["verdict"]));
+        let off = result["labels"][0]["score"].as_f64().unwrap() - image["score"].as_f64().unwrap();
+        assert!(off.abs() < 1e-3, "{result}");
     }
     let sheet = samples("surface-defects/labels.json");
     for image in sheet["images"].as_array().unwrap().iter().step_by(9) {
         let file = models().join("samples/surface-defects").join(image["file"].as_str().unwrap());
         let request = Request::of("surface-defects").image(&fs::read(file).unwrap());
-        let told = prediction(&fixture.send(request).await.unwrap());
-        assert_eq!(told["labels"][0]["label"], image["expected"]);
-        assert_eq!(told["verdict"], if image["expected"] == "ok" { "OK" } else { "NOK" });
+        let result = prediction(&fixture.send(request).await.unwrap());
+        assert_eq!(result["labels"][0]["label"], image["expected"]);
+        assert_eq!(result["verdict"], if image["expected"] == "ok" { "OK" } else { "NOK" });
     }
 }
 
 #[tokio::test]
 async fn what_is_no_image_is_refused_and_the_node_serves_on() {
     let home = lamp(LAMP);
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let green = png(8, 8, [0, 200, 0]);
     let mut huge = green.clone();
     huge[16..24].fill(0x7f);
@@ -115,17 +115,17 @@ async fn what_is_no_image_is_refused_and_the_node_serves_on() {
 async fn a_model_without_the_section_says_what_it_can() {
     let home = lamp("");
     put(&home, "plain.onnx", &one_node("Identity", &Type::Row(FLOAT), &Type::Row(FLOAT), &[]));
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let fault = fixture.send(Request::of("plain").image(&png(1, 1, [0; 3]))).await.unwrap_err();
     refused(&fault, "plain takes no image: it takes only raw tensors (x)");
     assert!(fault.message.contains("a section [predict] in its model.toml"), "{fault}");
     refused(&fixture.send(Request::of("plain").texts(&["weld"])).await.unwrap_err(), "section [embed]");
 
-    // The short form has its settings beside it, read when it is loaded.
+    // A single-file model has its settings beside it, which are read at load.
     put(&home, "plain.toml", b"[predict]\n");
-    let told = fixture.load("plain").await.unwrap_err();
-    assert!(told.message.contains("plain.toml line 1, predict.input: x has the shape [-1]"), "{told}");
-    assert!(told.message.contains("what was loaded before keeps serving"), "{told}");
+    let result = fixture.load("plain").await.unwrap_err();
+    assert!(result.message.contains("plain.toml line 1, predict.input: x has the shape [-1]"), "{result}");
+    assert!(result.message.contains("what was loaded before keeps serving"), "{result}");
     assert_eq!(fixture.state("plain", 1).state, ModelState::Ready);
 }
 
@@ -161,13 +161,13 @@ async fn wrong_settings_keep_a_model_from_serving_and_say_where() {
         ("[predict\n", "lamp/model.toml line 1"),
     ];
     let home = lamp("");
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     fixture.unload("lamp").await.unwrap();
     for (settings, words) in cases {
         put(&home, "lamp/model.toml", settings.as_bytes());
         assert_eq!(fixture.load("lamp").await.unwrap_err().code, FaultCode::ModelRejected);
-        let told = reason(&fixture, "lamp");
-        assert!(told.contains(words), "{settings}{told}");
+        let result = reason(&fixture, "lamp");
+        assert!(result.contains(words), "{settings}{result}");
     }
     put(&home, "lamp/model.toml", &vec![b'#'; (64 << 10) + 1]);
     fixture.load("lamp").await.unwrap_err();
@@ -178,8 +178,8 @@ async fn wrong_settings_keep_a_model_from_serving_and_say_where() {
     put(&home, "lamp/labels.txt", b"red\r\ngreen\nblue\n");
     put(&home, "lamp/model.toml", b"[predict]\nlabels_file = \"labels.txt\"\n");
     fixture.load("lamp").await.unwrap();
-    let told = fixture.send(Request::of("lamp").image(&png(8, 8, [0, 0, 99]))).await.unwrap();
-    assert_eq!(prediction(&told)["labels"][0]["label"], "blue");
+    let result = fixture.send(Request::of("lamp").image(&png(8, 8, [0, 0, 99]))).await.unwrap();
+    assert_eq!(prediction(&result)["labels"][0]["label"], "blue");
 }
 
 #[tokio::test]
@@ -195,12 +195,12 @@ async fn a_second_version_beside_a_single_file_keeps_what_the_first_could() {
     );
     put(&home, "l.txt", b"red\ngreen\nblue\n");
     put(&home, "lamp/2/model.onnx", &fs::read(file("lamp.onnx")).unwrap());
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let green = fixture.send(Request::of("lamp").image(&png(8, 8, [51, 255, 0]))).await.unwrap();
     assert_eq!((green.version, &prediction(&green)["verdict"]), (ModelVersion(2), &json!("OK")));
 }
 
-/// A model that gives back the rows of six pixels that it is sent, in a file that says of itself what this holds.
+/// A model with `metadata` that returns its input as rows of six pixels.
 fn rows_of_six(metadata: &[(&str, &str)]) -> Vec<u8> {
     let image = Type::Dims(FLOAT, &[1, 4, 6, 1]);
     let rows = Type::Dims(FLOAT, &[4, 6]);
@@ -209,11 +209,11 @@ fn rows_of_six(metadata: &[(&str, &str)]) -> Vec<u8> {
 
 #[tokio::test]
 async fn an_export_of_yolo_serves_pictures_without_any_settings() {
-    let says =
+    let metadata =
         [("task", "detect"), ("end2end", "True"), ("stride", "32"), ("names", "{0: 'scratch', 1: 'dent'}")];
     let home = tempfile::tempdir().unwrap();
-    put(&home, "alone.onnx", &rows_of_six(&says));
-    put(&home, "judged.onnx", &rows_of_six(&says));
+    put(&home, "alone.onnx", &rows_of_six(&metadata));
+    put(&home, "judged.onnx", &rows_of_six(&metadata));
     put(&home, "judged.toml", b"[predict.verdict]\nok = [\"scratch\"]\n");
     let settings =
         |boxes: &str| format!("[predict]\nboxes = \"{boxes}\"\nlabels = [\"scratch\", \"dent\"]\n");
@@ -221,7 +221,7 @@ async fn an_export_of_yolo_serves_pictures_without_any_settings() {
     put(&home, "silent.toml", settings("yolo").as_bytes());
     put(&home, "said.onnx", &rows_of_six(&[]));
     put(&home, "said.toml", settings("end2end").as_bytes());
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
 
     let mut file = Vec::new();
     let dent = [51, 51, 255, 255, 204, 255];
@@ -232,29 +232,29 @@ async fn an_export_of_yolo_serves_pictures_without_any_settings() {
     assert_eq!(declared("alone").parameters["metadata"], own);
     assert!(!declared("said").parameters.contains_key("metadata"));
     for model in ["alone", "judged", "said"] {
-        let told = prediction(&fixture.send(Request::of(model).image(&file)).await.unwrap());
-        let boxes = told["boxes"].as_array().unwrap();
-        assert_eq!((boxes.len(), &boxes[0]["label"]), (1, &json!("dent")), "{model}: {told}");
+        let result = prediction(&fixture.send(Request::of(model).image(&file)).await.unwrap());
+        let boxes = result["boxes"].as_array().unwrap();
+        assert_eq!((boxes.len(), &boxes[0]["label"]), (1, &json!("dent")), "{model}: {result}");
         assert_eq!(boxes[0]["box"], json!([0.2, 0.2, 1.0, 1.0]), "{model}");
-        assert_eq!(told.get("verdict"), (model == "judged").then_some(&json!("NOK")), "{model}");
+        assert_eq!(result.get("verdict"), (model == "judged").then_some(&json!("NOK")), "{model}");
     }
-    let told = reason(&fixture, "silent");
-    assert!(told.starts_with("silent.toml line 2, predict.boxes: of the output"), "{told}");
-    assert!(told.contains("can be read as \"yolov8\"") && told.contains("or as \"end2end\""), "{told}");
+    let result = reason(&fixture, "silent");
+    assert!(result.starts_with("silent.toml line 2, predict.boxes: of the output"), "{result}");
+    assert!(result.contains("can be read as \"yolov8\"") && result.contains("or as \"end2end\""), "{result}");
 }
 
 #[tokio::test]
 async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
     let home = tempfile::tempdir().unwrap();
-    // What comes out is what comes in: each row of five pixels is a box, centre, width and height in shares of the
-    // input, and the score of the one label.
+    // The output equals the input. Each row of five pixels is a box: centre, width and height relative to the input,
+    // and the score of the only label.
     let image = Type::Dims(FLOAT, &[1, 3, 5, 1]);
     let rows = Type::Dims(FLOAT, &[3, 5]);
     put(&home, "find/1/model.onnx", &one_node("Squeeze", &image, &rows, &[]));
     let settings = "[predict]\nlayout = \"nhwc\"\nfilter = \"nearest\"\nboxes = \"yolo\"\n\
                     coordinates = \"relative\"\nlabels = [\"pore\"]\n[predict.verdict]\n";
     put(&home, "find/model.toml", settings.as_bytes());
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let found = async |rows: [[u8; 5]; 3], threshold: Option<f64>| {
         // Each pixel twice, in both directions.
         let twice = |row: [u8; 5]| {
@@ -271,17 +271,17 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
         prediction(&fixture.send(request).await.unwrap())
     };
     let pore = [51, 51, 51, 102, 204];
-    // The same pore once more and less surely, and what is hardly one.
-    let told = found([pore, [51, 51, 51, 102, 153], [204, 204, 51, 51, 5]], None).await;
+    // A duplicate of the pore with a lower score, and a box that scores almost zero.
+    let result = found([pore, [51, 51, 51, 102, 153], [204, 204, 51, 51, 5]], None).await;
     let label = json!({"label": "pore", "index": 0, "score": 0.8, "box": [1.0, 0.0, 3.0, 2.4]});
-    let shown = told["boxes"].as_array().unwrap();
+    let shown = result["boxes"].as_array().unwrap();
     assert_eq!((shown.len(), &shown[0]["label"], &shown[0]["index"]), (1, &label["label"], &label["index"]));
     for (corner, expected) in shown[0]["box"].as_array().unwrap().iter().zip(label["box"].as_array().unwrap())
     {
-        assert!((corner.as_f64().unwrap() - expected.as_f64().unwrap()).abs() < 0.011, "{told}");
+        assert!((corner.as_f64().unwrap() - expected.as_f64().unwrap()).abs() < 0.011, "{result}");
     }
-    assert_eq!((&told["verdict"], told.get("labels")), (&json!("NOK"), None));
-    // Who asks to see none does not make the part good.
+    assert_eq!((&result["verdict"], result.get("labels")), (&json!("NOK"), None));
+    // A request threshold that hides all boxes does not make the part OK.
     let blind = found([pore, pore, pore], Some(0.99)).await;
     assert_eq!((blind["boxes"].as_array().unwrap().len(), &blind["verdict"]), (0, &json!("NOK")));
     let all = found([pore, pore, [204, 204, 51, 51, 5]], Some(0.0)).await;
@@ -296,10 +296,10 @@ async fn broken_config_does_not_take_the_task_from_a_serving_version() {
     put(&home, "lamp/model.toml", b"");
     put(&home, "lamp/config.json", br#"{"architectures": ["ViTForImageClassification"]}"#);
     put(&home, "lamp/preprocessor_config.json", br#"{"size": 8}"#);
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     put(&home, "lamp/config.json", b"{");
-    let told = fixture.load("lamp").await.unwrap_err();
-    assert!(told.message.contains("config.json") && told.message.contains("keeps serving"), "{told}");
+    let result = fixture.load("lamp").await.unwrap_err();
+    assert!(result.message.contains("config.json") && result.message.contains("keeps serving"), "{result}");
     assert!(fixture.send(Request::of("lamp").image(&png(8, 8, [0; 3]))).await.is_ok());
 }
 
@@ -315,7 +315,7 @@ async fn files_beside_a_classifier_are_applied() {
         br#"{"image_processor_type": "ViTImageProcessor", "size": 8}"#,
     );
     put(&home, "lamp/model.toml", b"[predict]\n");
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let best = &prediction(&fixture.send(Request::of("lamp").image(&png(9, 7, [0, 255, 0]))).await.unwrap())
         ["labels"][0];
     assert_eq!(best["label"], long);
@@ -332,7 +332,7 @@ async fn files_beside_a_classifier_are_applied() {
 async fn an_empty_labels_file_gets_a_warning() {
     let home = lamp("[predict]\nlabels_file = \"labels.txt\"\n");
     put(&home, "lamp/labels.txt", b"\n");
-    let warnings = floor(home.path()).await.state("lamp", 1).engine.unwrap().warnings;
+    let warnings = start_node(home.path()).await.state("lamp", 1).engine.unwrap().warnings;
     assert!(warnings.iter().any(|warning| warning.contains("labels.txt is empty")), "{warnings:?}");
 }
 
@@ -342,8 +342,11 @@ async fn a_detector_with_implausible_scores_is_rejected_at_load() {
     put(&home, "find.onnx", &rows_of_six(&[]));
     // A black image becomes rows of 12.
     put(&home, "find.toml", b"[predict]\nboxes = \"end2end\"\nmean = [-12.0]\n");
-    let told = reason(&floor(home.path()).await, "find");
-    assert!(told.contains("line 2, predict.boxes") && told.contains("score 12, outside 0 to 1"), "{told}");
+    let result = reason(&start_node(home.path()).await, "find");
+    assert!(
+        result.contains("line 2, predict.boxes") && result.contains("score 12, outside 0 to 1"),
+        "{result}"
+    );
 }
 
 #[tokio::test]
@@ -362,7 +365,7 @@ async fn an_export_of_anomalib_gives_a_verdict_and_a_heat_map() {
     };
     let home = tempfile::tempdir().unwrap();
     put(&home, "seal.onnx", &network.to_bytes());
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let request = |gray| Request::of("seal").image(&png(9, 9, [gray; 3]));
     let good = prediction(&fixture.send(request(0)).await.unwrap());
     assert_eq!(

@@ -5,7 +5,7 @@ use lineside_wire::{ModelState, Task, task_kind};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{LAMP, floor, lamp, png, prediction, put, reason, refused};
+use super::{LAMP, lamp, png, prediction, put, reason, refused, start_node};
 use crate::{
     Opening, Outlook, examine_one,
     tests::{onnx::library, test_node::Request},
@@ -38,7 +38,7 @@ fn put_known_answer(home: &TempDir, verdict: &str) {
 #[tokio::test]
 async fn it_gives_a_verdict_until_a_label_of_its_rules_is_gone() {
     let home = panel();
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let info = fixture.state("panel", 1);
     assert_eq!(info.tasks, [Task::Predict], "{info:?}");
     assert_eq!(info.engine.unwrap().tasks[0].kind, task_kind::PIPELINE);
@@ -56,7 +56,7 @@ async fn it_gives_a_verdict_until_a_label_of_its_rules_is_gone() {
 #[tokio::test]
 async fn a_canary_without_a_label_of_its_rules_is_rolled_back() {
     let home = panel();
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let graph = std::fs::read(home.path().join("lamp/1/model.onnx")).unwrap();
     put(&home, "lamp/2/model.onnx", &graph);
     let settings = format!("rollout = \"50% 1h, 100%\"\n{}", LAMP.replace("red\"", "amber\""));
@@ -77,7 +77,7 @@ async fn canary_of_a_pipeline_or_of_its_step_is_rolled_back_for_its_nok_share() 
     for (model, settings) in [("panel", PANEL.replace("red", "green")), ("lamp", judging("red"))] {
         let home = panel();
         put(&home, "lamp/model.toml", judging("green").as_bytes());
-        let fixture = floor(home.path()).await;
+        let fixture = start_node(home.path()).await;
         if model == "lamp" {
             put(&home, "lamp/2/model.onnx", &std::fs::read(home.path().join("lamp/1/model.onnx")).unwrap());
         } else {
@@ -102,7 +102,7 @@ async fn known_answers_decide_on_a_node_and_in_a_check() {
     let check =
         |opening| examine_one(home.path(), "panel", opening).unwrap().models.remove(0).versions.remove(0);
     put_known_answer(&home, "NOK");
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let wrong = r#"golden/green.json: the output "prediction" has "OK" at /verdict, and should have "NOK""#;
     assert_eq!(reason(&fixture, "panel"), wrong);
     assert_eq!(check(Some(&opening)).reason.as_deref(), Some(wrong));

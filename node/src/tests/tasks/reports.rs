@@ -8,7 +8,7 @@ use lineside_wire::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{floor, prediction, put, refused};
+use super::{prediction, put, refused, start_node};
 use crate::tests::{
     onnx::models,
     test_node::{Request, TestNode},
@@ -35,7 +35,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The report for a request, after checking that asking for it changes no output.
+/// The report for a request, after checking that requesting it changes no output.
 async fn report(fixture: &TestNode, request: &Request, [min, max]: [f64; 2]) -> Parameters {
     let mut plain = fixture.send(request.clone()).await.unwrap();
     assert_eq!(ExecutionInfo::take(&mut plain.parameters).unwrap().to_string(), "cpu (fp32)");
@@ -62,7 +62,7 @@ fn scores(items: &Value, is_wanted: impl Fn(f32) -> bool) -> Parameter {
     Parameter::Text(scores.join(","))
 }
 
-/// In FP32, as gateways compare it.
+/// Returns the confidence in FP32, as gateways compare it.
 fn confidence(report: &Parameters) -> f32 {
     let Parameter::Number(confidence) = report[score_report::CONFIDENCE] else { panic!("{report:?}") };
     confidence as f32
@@ -82,7 +82,7 @@ async fn detectors_report_boxes_below_their_threshold_and_respond_as_before() {
             "[cache]\nbytes_max = 1000000\n[predict]\nthreshold = 0.85\n[predict.verdict]\nok = [\"pore\"]\n";
         put(&home, &format!("yolo-{kind}/model.toml"), settings.as_bytes());
     }
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let image = fs::read(models().join("references/coffee-75x51.png")).unwrap();
     for kind in kinds {
         let model = format!("yolo-{kind}");
@@ -113,7 +113,7 @@ async fn classifiers_and_entities_report_scores_that_a_threshold_hides() {
     let folders =
         ["repository/color", "repository/embed", "test/text-labels", "test/entities", "test/table-classes"];
     let home = repository(&folders);
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let both = async |request: Request| {
         let listed = prediction(&fixture.send(request.clone()).await.unwrap());
         (listed, report(&fixture, &request.parameter("threshold", Parameter::Number(2.0)), [0.0, 1.0]).await)

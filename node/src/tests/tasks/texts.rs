@@ -20,12 +20,12 @@ use lineside_wire::{Datatype, Fault, FaultCode, Parameter, Task, Tensor, TensorS
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{floor, lamp, png, prediction, put, reason, refused};
+use super::{lamp, png, prediction, put, reason, refused, start_node};
 use crate::tests::{
     graph::{FLOAT, INT64, Network, Type, look_up},
     onnx::{models, samples},
     test_node::Request,
-    workshop::NoBrake,
+    workshop::NoopStopper,
 };
 
 /// A tokenizer of whole words, as the library writes it.
@@ -54,14 +54,14 @@ fn lexicon(settings: &str, masked: bool) -> TempDir {
 async fn texts_become_vectors() {
     for masked in [true, false] {
         let home = lexicon("[embed]\nnormalize = false\n", masked);
-        let fixture = floor(home.path()).await;
+        let fixture = start_node(home.path()).await;
         assert_eq!(fixture.state("lexicon", 1).tasks, [Task::Embed]);
         let texts = ["weld", "weld seam pore", "glue", "pore pore"];
-        let answer = fixture.send(Request::of("lexicon").texts(&texts)).await.unwrap();
-        assert_eq!(answer.outputs[Task::EMBEDDING].shape.dims(), [4, 2]);
+        let response = fixture.send(Request::of("lexicon").texts(&texts)).await.unwrap();
+        assert_eq!(response.outputs[Task::EMBEDDING].shape.dims(), [4, 2]);
         let expected = [3.0, 4.0, 3.0, 10.0 / 3.0, 1.0, 1.0, 0.0, -2.0];
-        assert_eq!(answer.floats(Task::EMBEDDING), expected);
-        let counts: Vec<u32> = bytemuck::pod_collect_to_vec(&answer.outputs[Task::TOKEN_COUNT].bytes);
+        assert_eq!(response.floats(Task::EMBEDDING), expected);
+        let counts: Vec<u32> = bytemuck::pod_collect_to_vec(&response.outputs[Task::TOKEN_COUNT].bytes);
         assert_eq!(counts, [1, 3, 1, 2]);
         // Without a mask only texts of one length run together.
         let done = &fixture.statistics(None).await.unwrap()[0];
@@ -79,14 +79,14 @@ async fn what_lies_beside_a_model_of_sentence_transformers_is_followed() {
     put(&home, "mixed.onnx", &fs::read(home.path().join("lexicon/1/model.onnx")).unwrap());
     put(&home, "mixed.toml", b"[embed]\n");
     put(&home, "tokenizer.json", &words(&other));
-    let fixture = floor(home.path()).await;
-    let answer = fixture.send(Request::of("lexicon").texts(&["weld seam pore"])).await.unwrap();
-    assert_eq!(answer.floats(Task::EMBEDDING), [6.0, 8.0], "the last of two tokens");
-    let told = reason(&fixture, "mixed");
-    assert!(told.starts_with("mixed.toml line 1, embed.tokenizer: has 7 tokens"), "{told}");
-    assert!(told.contains("another model's"), "{told}");
+    let fixture = start_node(home.path()).await;
+    let response = fixture.send(Request::of("lexicon").texts(&["weld seam pore"])).await.unwrap();
+    assert_eq!(response.floats(Task::EMBEDDING), [6.0, 8.0], "the last of two tokens");
+    let message = reason(&fixture, "mixed");
+    assert!(message.starts_with("mixed.toml line 1, embed.tokenizer: has 7 tokens"), "{message}");
+    assert!(message.contains("another model's"), "{message}");
 
-    // One that is too small gives vectors all the same, and may have been made smaller on purpose.
+    // A tokenizer that is too small still works, and may have been trimmed on purpose.
     put(&home, "tokenizer.json", &words(&["[PAD]", "[UNK]"]));
     fixture.load("mixed").await.unwrap();
     let warnings = fixture.state("mixed", 1).engine.unwrap().warnings;
@@ -99,7 +99,7 @@ async fn what_lies_beside_a_model_of_sentence_transformers_is_followed() {
 #[tokio::test]
 async fn texts_whose_vectors_depend_on_their_neighbours_run_one_by_one() {
     let home = tempfile::tempdir().unwrap();
-    // As a quantised model does, it reckons with the largest number of all that runs together.
+    // Like a quantised model, this one depends on the largest value in the batch.
     let rows = Network {
         nodes: &[
             ("Gather", "", &["table", "input_ids"], &["each"]),
@@ -117,12 +117,12 @@ async fn texts_whose_vectors_depend_on_their_neighbours_run_one_by_one() {
     put(&home, "small.onnx", &rows.to_bytes());
     put(&home, "small.toml", b"[embed]\n");
     put(&home, "tokenizer.json", &words(&["[PAD]", "[UNK]", "two"]));
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     let warnings = fixture.state("small", 1).engine.unwrap().warnings;
     assert!(warnings.iter().any(|warning| warning.starts_with("texts run one by one")), "{warnings:?}");
     let vector = async |texts: &[&str]| {
-        let answer = fixture.send(Request::of("small").texts(texts)).await.unwrap();
-        answer.floats(Task::EMBEDDING)[..2].to_vec()
+        let response = fixture.send(Request::of("small").texts(texts)).await.unwrap();
+        response.floats(Task::EMBEDDING)[..2].to_vec()
     };
     assert_eq!(vector(&["weld", "two", "seam"]).await, vector(&["weld"]).await);
 }
@@ -146,7 +146,7 @@ async fn labels_and_tokenizers_mean_the_same_however_they_were_saved() {
     }
     put(&home, "lamp/model.toml", b"[predict]\nlabels_file = \"labels.txt\"\n");
     put(&home, "lamp/labels.txt", b"rot\ngr\xfcn\nblau\n");
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     for (at, ((variant, _), _)) in &labels {
         let green = Request::of(&format!("lamp{at}")).image(&png(8, 8, [0, 255, 0]));
         let green = fixture.send(green).await.unwrap_or_else(|fault| panic!("{variant}: {fault}"));
@@ -155,25 +155,25 @@ async fn labels_and_tokenizers_mean_the_same_however_they_were_saved() {
         let word = word.unwrap_or_else(|fault| panic!("{variant}: {fault}"));
         assert_eq!(word.floats(Task::EMBEDDING), [0.6, 0.8], "{variant}");
     }
-    let told = reason(&fixture, "lamp");
+    let message = reason(&fixture, "lamp");
     assert!(
-        told.starts_with("lamp/model.toml line 2, predict.labels_file: labels.txt is not UTF-8: line 2"),
-        "{told}"
+        message.starts_with("lamp/model.toml line 2, predict.labels_file: labels.txt is not UTF-8: line 2"),
+        "{message}"
     );
 }
 
 #[tokio::test]
 async fn vectors_are_as_the_settings_and_the_request_say() {
     let home = lexicon("[embed]\npooling = \"max\"\nmax_tokens = 2\nprefix = \"weld \"\n", true);
-    let fixture = floor(home.path()).await;
-    let ask = |texts: &[&str]| Request::of("lexicon").texts(texts);
+    let fixture = start_node(home.path()).await;
+    let embed = |texts: &[&str]| Request::of("lexicon").texts(texts);
     // Of "weld seam pore pore", two tokens are left.
-    let answer = fixture.send(ask(&["seam pore pore"])).await.unwrap();
-    assert_eq!(answer.floats(Task::EMBEDDING), [0.6, 0.8]);
-    let cut = ask(&["pore"]).parameter("dimensions", Parameter::Unsigned(1)).output(Task::EMBEDDING);
+    let response = fixture.send(embed(&["seam pore pore"])).await.unwrap();
+    assert_eq!(response.floats(Task::EMBEDDING), [0.6, 0.8]);
+    let cut = embed(&["pore"]).parameter("dimensions", Parameter::Unsigned(1)).output(Task::EMBEDDING);
     let cut = fixture.send(cut).await.unwrap();
     assert_eq!((cut.floats(Task::EMBEDDING), cut.outputs.len()), (vec![1.0], 1));
-    let long = ask(&["pore"]).parameter("dimensions", Parameter::Integer(3));
+    let long = embed(&["pore"]).parameter("dimensions", Parameter::Integer(3));
     let fault = fixture.send(long).await.unwrap_err();
     assert_eq!(fault.code, FaultCode::InvalidParams);
     assert!(fault.message.contains("3 dimensions were requested, but the model has 2"), "{fault}");
@@ -184,8 +184,8 @@ async fn vectors_are_as_the_settings_and_the_request_say() {
         let request = Request::of("lexicon").task(Task::Embed);
         request.input(Task::TOKENS, Datatype::Bytes, &[ids.len() as u64], bytes)
     };
-    let answer = fixture.send(tokens(&ids)).await.unwrap();
-    assert_eq!(answer.floats(Task::EMBEDDING), [0.6, 0.8, 0.6, 0.8]);
+    let response = fixture.send(tokens(&ids)).await.unwrap();
+    assert_eq!(response.floats(Task::EMBEDDING), [0.6, 0.8, 0.6, 0.8]);
     refused(
         &fixture.send(tokens(&[vec![9, 0, 0, 0]])).await.unwrap_err(),
         "text 0: it holds the token 9, of a vocabulary of 5",
@@ -196,14 +196,14 @@ async fn vectors_are_as_the_settings_and_the_request_say() {
 #[tokio::test]
 async fn texts_have_limits() {
     let home = lexicon("[embed]\n", true);
-    let fixture = floor(home.path()).await;
-    let ask = |texts: &[&str]| fixture.send(Request::of("lexicon").texts(texts));
-    assert_eq!(ask(&["weld"; 2048]).await.unwrap().outputs[Task::EMBEDDING].shape.dims(), [2048, 2]);
-    let many = ask(&["weld"; 2049]).await.unwrap_err();
+    let fixture = start_node(home.path()).await;
+    let embed = |texts: &[&str]| fixture.send(Request::of("lexicon").texts(texts));
+    assert_eq!(embed(&["weld"; 2048]).await.unwrap().outputs[Task::EMBEDDING].shape.dims(), [2048, 2]);
+    let many = embed(&["weld"; 2049]).await.unwrap_err();
     assert_eq!(many.code, FaultCode::LimitExceeded);
     assert!(many.message.contains("at most 2048"), "{many}");
-    refused(&ask(&[]).await.unwrap_err(), "there is no text");
-    refused(&ask(&["weld", &"weld ".repeat(60_000)]).await.unwrap_err(), "text 1: it has 300000 bytes");
+    refused(&embed(&[]).await.unwrap_err(), "there is no text");
+    refused(&embed(&["weld", &"weld ".repeat(60_000)]).await.unwrap_err(), "text 1: it has 300000 bytes");
     let broken = bytes_tensor([&b"\xff"[..]]).unwrap();
     let broken = Request::of("lexicon").task(Task::Embed).input(Task::TEXT, Datatype::Bytes, &[1], broken);
     refused(&fixture.send(broken).await.unwrap_err(), "text 0: it is not UTF-8");
@@ -211,7 +211,7 @@ async fn texts_have_limits() {
     assert_eq!((done.inference_count, done.execution_count), (2048, 64));
     assert_eq!(done.batches.len(), 1);
     assert_eq!(done.batches[0].batch_size, 32);
-    assert_eq!(ask(&["weld", ""]).await.unwrap().floats(Task::EMBEDDING), [0.6, 0.8, 0.0, 0.0]);
+    assert_eq!(embed(&["weld", ""]).await.unwrap().floats(Task::EMBEDDING), [0.6, 0.8, 0.0, 0.0]);
 }
 
 #[tokio::test]
@@ -232,9 +232,9 @@ async fn a_decoder_runs_with_positions_and_an_empty_cache() {
     };
     put(&home, "lexicon/1/model.onnx", &decoder.to_bytes());
     put(&home, "lexicon/config.json", br#"{"architectures": ["Qwen3ForCausalLM"]}"#);
-    let fixture = floor(home.path()).await;
-    let answer = fixture.send(Request::of("lexicon").texts(&["weld seam", "weld"])).await.unwrap();
-    assert_eq!(answer.floats(Task::EMBEDDING), [0.0, 1.0, 1.0, 0.0], "the position of the last token");
+    let fixture = start_node(home.path()).await;
+    let response = fixture.send(Request::of("lexicon").texts(&["weld seam", "weld"])).await.unwrap();
+    assert_eq!(response.floats(Task::EMBEDDING), [0.0, 1.0, 1.0, 0.0], "the position of the last token");
 }
 
 #[tokio::test]
@@ -243,9 +243,9 @@ async fn a_token_classifier_finds_entities_without_settings() {
     let config =
         json!({"architectures": ["BertForTokenClassification"], "id2label": {"0": "O", "1": "B-PART"}});
     put(&home, "lexicon/config.json", config.to_string().as_bytes());
-    let fixture = floor(home.path()).await;
-    let answer = fixture.send(Request::of("lexicon").image(b"pore seam")).await.unwrap();
-    let entities = prediction(&answer)["entities"].clone();
+    let fixture = start_node(home.path()).await;
+    let response = fixture.send(Request::of("lexicon").image(b"pore seam")).await.unwrap();
+    let entities = prediction(&response)["entities"].clone();
     assert_eq!(
         (&entities[0]["text"], &entities[0]["start"], entities.get(1)),
         (&json!("seam"), &json!(5), None)
@@ -258,13 +258,13 @@ async fn a_token_classifier_finds_entities_without_settings() {
 
 #[tokio::test]
 async fn the_sample_texts_get_their_vectors() {
-    let fixture = floor(&models().join("repository")).await;
+    let fixture = start_node(&models().join("repository")).await;
     let sheet = samples("embed.json");
     let rows = sheet["texts"].as_array().unwrap();
     let texts: Vec<&str> = rows.iter().map(|row| row["text"].as_str().unwrap()).collect();
-    let answer = fixture.send(Request::of("embed").texts(&texts)).await.unwrap();
-    let counts: Vec<u32> = bytemuck::pod_collect_to_vec(&answer.outputs[Task::TOKEN_COUNT].bytes);
-    let vectors = answer.floats(Task::EMBEDDING);
+    let response = fixture.send(Request::of("embed").texts(&texts)).await.unwrap();
+    let counts: Vec<u32> = bytemuck::pod_collect_to_vec(&response.outputs[Task::TOKEN_COUNT].bytes);
+    let vectors = response.floats(Task::EMBEDDING);
     for ((row, count), vector) in rows.iter().zip(counts).zip(vectors.chunks(16)) {
         assert_eq!(row["tokens"], count);
         let expected: Vec<f32> = serde_json::from_value(row["embedding"].clone()).unwrap();
@@ -276,20 +276,20 @@ async fn the_sample_texts_get_their_vectors() {
 async fn a_tokenizer_that_is_wrong_keeps_its_model_from_serving() {
     let home = lexicon("[embed]\n", true);
     put(&home, "lexicon/tokenizer.json", b"{\"model\": 7}");
-    let fixture = floor(home.path()).await;
+    let fixture = start_node(home.path()).await;
     assert!(reason(&fixture, "lexicon").starts_with("lexicon/model.toml line 1, embed.tokenizer: "));
     fs::remove_file(home.path().join("lexicon/tokenizer.json")).unwrap();
     fixture.load("lexicon").await.unwrap_err();
     assert!(reason(&fixture, "lexicon").contains("there is no file tokenizer.json"));
-    // Its own version's comes first.
+    // The version's own tokenizer takes precedence.
     put(&home, "lexicon/1/tokenizer.json", &words(&["[UNK]", "seam"]));
     fixture.load("lexicon").await.unwrap();
-    let answer = fixture.send(Request::of("lexicon").texts(&["seam"])).await.unwrap();
+    let response = fixture.send(Request::of("lexicon").texts(&["seam"])).await.unwrap();
     let half = 0.5_f32.sqrt();
-    assert!(answer.floats(Task::EMBEDDING).iter().all(|value| (value - half).abs() < 1e-6));
+    assert!(response.floats(Task::EMBEDDING).iter().all(|value| (value - half).abs() < 1e-6));
 }
 
-/// A session of a model of texts that counts its runs.
+/// A session of a text model that counts its runs.
 struct Counting {
     signature: Signature,
     runs: Arc<AtomicUsize>,
@@ -301,7 +301,7 @@ impl Session for Counting {
     }
 
     fn stopper(&self) -> Arc<dyn Stopper> {
-        Arc::new(NoBrake)
+        Arc::new(NoopStopper)
     }
 
     fn run(&mut self, inputs: &[Tensor], _wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
@@ -347,13 +347,16 @@ fn a_call_of_many_runs_ends_between_two_of_them_when_nobody_waits() {
 #[tokio::test]
 async fn who_wants_no_text_cut_is_told_which_is_too_long() {
     let home = lexicon("[embed]\nmax_tokens = 2\n", true);
-    let fixture = floor(home.path()).await;
-    let ask = |texts: &[&str], truncate| {
+    let fixture = start_node(home.path()).await;
+    let embed = |texts: &[&str], truncate| {
         fixture.send(Request::of("lexicon").texts(texts).parameter("truncate", truncate))
     };
     let texts = ["weld seam", "weld seam pore"];
-    ask(&texts, Parameter::Bool(true)).await.unwrap();
-    ask(&texts[..1], Parameter::Bool(false)).await.unwrap();
-    refused(&ask(&texts, Parameter::Bool(false)).await.unwrap_err(), "text 1: it has more than the 2 tokens");
-    refused(&ask(&texts, Parameter::Unsigned(0)).await.unwrap_err(), "true or false");
+    embed(&texts, Parameter::Bool(true)).await.unwrap();
+    embed(&texts[..1], Parameter::Bool(false)).await.unwrap();
+    refused(
+        &embed(&texts, Parameter::Bool(false)).await.unwrap_err(),
+        "text 1: it has more than the 2 tokens",
+    );
+    refused(&embed(&texts, Parameter::Unsigned(0)).await.unwrap_err(), "true or false");
 }
