@@ -117,7 +117,7 @@ fn extensions(request: &X509CertificationRequest<'_>) -> Vec<String> {
                 }));
             }
             ParsedExtension::BasicConstraints(constraints) => {
-                extensions.push(format!("CA:{}", constraints.ca))
+                extensions.push(format!("CA:{}", constraints.ca));
             }
             _ => extensions.push("another extension".to_owned()),
         }
