@@ -20,7 +20,6 @@ use serde::Deserialize as _;
 use crate::{
     PeerIdentity, Refusal,
     chain::is_trusted_client,
-    encoding::from_hex,
     names::{generation_of, parse_cluster_uri},
     pem,
     x509::{ParsedCertificate, sha256},
@@ -242,7 +241,7 @@ impl Trust {
     /// of the signature file.
     #[must_use]
     pub fn has_signed_model(&self, name: &ModelName, contents: ContentHash, signature: &[u8]) -> bool {
-        let signature = std::str::from_utf8(signature).ok().and_then(|text| from_hex(text.trim()));
+        let signature = std::str::from_utf8(signature).ok().and_then(|text| hex::decode(text.trim()).ok());
         let bytes = signed_model(self.cluster(), name, contents);
         signature.is_some_and(|signature| self.roots.iter().any(|root| root.has_signed(&bytes, &signature)))
     }

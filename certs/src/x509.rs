@@ -60,7 +60,7 @@ impl ParsedCertificate {
         Ok(Self {
             subject: common_name(parsed.subject()),
             issuer: common_name(parsed.issuer()),
-            serial: parsed.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect(),
+            serial: hex::encode(parsed.raw_serial()),
             uris,
             is_authority: parsed.is_ca(),
             not_before: seconds(parsed.validity().not_before),

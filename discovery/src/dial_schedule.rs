@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_util::backoff;
 use lineside_wire::NodeId;
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::Instant;
@@ -159,11 +160,10 @@ impl Candidate {
             (true, false) => (self.seed || self.attempts < SLOW_ATTEMPTS_MAX).then_some(SLOW_INTERVAL),
         };
         let hint_interval = (self.hinted || self.duplicate_until.is_some()).then(|| {
-            let backoff = HINT_INTERVAL_MIN.saturating_mul(1 << self.failures.saturating_sub(1).min(8));
             if self.duplicate_until.is_some() && self.failures == 0 {
                 DUPLICATE_INTERVAL
             } else {
-                backoff.min(HINT_INTERVAL_MAX)
+                backoff::exponential(HINT_INTERVAL_MIN, self.failures.saturating_sub(1), HINT_INTERVAL_MAX)
             }
         });
         let interval = seed_interval.into_iter().chain(hint_interval).min()?;

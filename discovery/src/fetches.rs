@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use lineside_util::backoff;
 use lineside_wire::NodeId;
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::Instant;
@@ -61,7 +62,7 @@ impl Fetches {
             (fetch.failures, fetch.not_before) = (0, now + INTERVAL_MIN);
         } else {
             fetch.failures = fetch.failures.saturating_add(1);
-            let backoff = BACKOFF_BASE.saturating_mul(1 << fetch.failures.min(10)).min(BACKOFF_MAX);
+            let backoff = backoff::exponential(BACKOFF_BASE, fetch.failures, BACKOFF_MAX);
             fetch.not_before = now + backoff.mul_f64(rng.random_range(0.8..1.2));
         }
     }

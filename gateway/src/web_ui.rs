@@ -141,7 +141,7 @@ struct File {
 impl File {
     fn new(media: &'static str, contents: &[u8]) -> Self {
         let hash = digest(&SHA256, contents);
-        let tag: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+        let tag = hex::encode(&hash.as_ref()[..8]);
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(contents).expect("writing to memory does not fail");
         Self {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lineside_util::backoff;
+
 use crate::{Answer, Ended, UnixMs};
 
 /// The maximum number of attempts before a job fails.
@@ -49,7 +51,7 @@ pub(crate) fn decide(outcome: Outcome, attempt: u32, random: f64, now: UnixMs) -
             Ended::Failed { reason, answer: Some(answer) }
         }
         Outcome::Unlucky { answer, retry_after } => {
-            let doubled = BACKOFF_MIN.saturating_mul(1 << attempt.saturating_sub(1).min(16)).min(BACKOFF_MAX);
+            let doubled = backoff::exponential(BACKOFF_MIN, attempt.saturating_sub(1), BACKOFF_MAX);
             let backoff =
                 doubled.mul_f64(0.5 + random.clamp(0.0, 1.0) / 2.0).max(retry_after.unwrap_or_default());
             Ended::Again { reason: error_message(&answer), at: now.saturating_add(millis(backoff)) }

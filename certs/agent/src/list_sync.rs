@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_util::backoff;
 use lineside_wire::{NodeId, TrustStamp};
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::Instant;
@@ -141,7 +142,7 @@ impl ListSync {
                 false
             }
             FetchOutcome::NoUpdate => {
-                let same_list = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
+                let same_list = backoff::exponential(BACKOFF_MIN, failures, BACKOFF_MAX);
                 self.backoffs.insert(node, backoff(BACKOFF_MIN, same_list));
                 false
             }

@@ -22,7 +22,6 @@ use super::{
 use crate::{
     Token, TokenId,
     audit::{Event, Line},
-    encoding::{from_hex, to_hex},
     pem::write as pem,
     x509::sha256,
 };
@@ -257,14 +256,14 @@ fn serial(text: &str) -> Result<String, AuthorityError> {
     let unusable = || AuthorityError::Serial(text.chars().take(80).collect());
     let text = text.trim();
     let even = if text.len().is_multiple_of(2) { text.to_owned() } else { format!("0{text}") };
-    let bytes = from_hex(&even).ok_or_else(unusable)?;
+    let bytes = hex::decode(&even).map_err(|_| unusable())?;
     let digits =
         bytes.iter().position(|byte| *byte != 0).map(|first| &bytes[first..]).ok_or_else(unusable)?;
     let serial = match digits[0] & 0x80 {
         0 => digits.to_vec(),
         _ => [&[0], digits].concat(),
     };
-    if serial.len() <= SERIAL_BYTES_MAX { Ok(to_hex(&serial)) } else { Err(unusable()) }
+    if serial.len() <= SERIAL_BYTES_MAX { Ok(hex::encode(&serial)) } else { Err(unusable()) }
 }
 
 #[cfg(test)]

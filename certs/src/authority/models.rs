@@ -8,7 +8,6 @@ use rcgen::SigningKey as _;
 use super::{Authority, AuthorityError};
 use crate::{
     audit::{Event, Line},
-    encoding::to_hex,
     trust::signed_model,
 };
 
@@ -36,7 +35,7 @@ impl Authority {
                 ..Line::new(Event::ModelSigned)
             };
             draft.lines.push(line);
-            Ok(to_hex(&signature) + "\n")
+            Ok(hex::encode(&signature) + "\n")
         })
     }
 }

@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     Trust, TrustError,
-    encoding::{from_hex, to_hex},
     trust::{encode, signed_bytes},
     x509::{ParsedCertificate, since_1970},
 };
@@ -102,7 +101,7 @@ fn revocation_list(
     revoked: &[(String, u64)],
 ) -> Result<CertificateRevocationListDer<'static>, AuthorityError> {
     let revoked_certs = revoked.iter().map(|(serial, at)| RevokedCertParams {
-        serial_number: SerialNumber::from(from_hex(serial).unwrap_or_default()),
+        serial_number: SerialNumber::from(hex::decode(serial).unwrap_or_default()),
         revocation_time: since_1970(*at).into(),
         reason_code: None,
         invalidity_date: None,
@@ -177,7 +176,7 @@ fn revoked_in(crl: &[u8]) -> Result<Vec<(String, u64)>, String> {
     Ok(revoked
         .map(|one| {
             let at = u64::try_from(one.revocation_date.timestamp()).unwrap_or(0);
-            (to_hex(one.raw_serial()), at)
+            (hex::encode(one.raw_serial()), at)
         })
         .collect())
 }

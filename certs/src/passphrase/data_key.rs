@@ -5,7 +5,6 @@ use rand::RngExt as _;
 use zeroize::Zeroizing;
 
 use super::{CHARACTERS_MIN, SealError};
-use crate::encoding::{from_hex, to_hex};
 
 /// Encrypts and authenticates messages with AES-256-GCM.
 pub struct DataKey(RandomizedNonceKey);
@@ -22,7 +21,7 @@ impl DataKey {
         }
         let bytes = Zeroizing::new(rand::rng().random::<[u8; 32]>());
         let key = RandomizedNonceKey::new(&AES_256_GCM, &bytes[..]).expect("a key has 32 bytes");
-        Some((Self(key), super::seal(&Zeroizing::new(to_hex(&bytes[..])), passphrase)))
+        Some((Self(key), super::seal(&Zeroizing::new(hex::encode(&bytes[..])), passphrase)))
     }
 
     /// Decrypts a key that [`Self::create`] sealed.
@@ -30,7 +29,7 @@ impl DataKey {
     /// # Errors
     /// The passphrase is wrong, or the text is damaged or from a newer release.
     pub fn open(sealed: &str, passphrase: &str) -> Result<Self, SealError> {
-        let bytes = from_hex(&super::open_exactly(sealed, passphrase)?).map(Zeroizing::new);
+        let bytes = hex::decode(&super::open_exactly(sealed, passphrase)?).ok().map(Zeroizing::new);
         let key = bytes.and_then(|bytes| RandomizedNonceKey::new(&AES_256_GCM, &bytes[..]).ok());
         key.map(Self).ok_or_else(|| SealError::Damaged("it holds no key".to_owned()))
     }

@@ -21,7 +21,6 @@ use super::TlsError;
 use crate::{
     Clock, JoinCertificates,
     crypto::provider,
-    encoding::to_hex,
     names::{parse_cluster_uri, server_name_of_any_member},
     x509::ParsedCertificate,
 };
@@ -33,7 +32,7 @@ const JOIN_DOMAIN: &str = ".join.lineside.internal";
 /// nothing.
 #[must_use]
 pub fn join_server_name(authority: &[u8; 32]) -> String {
-    to_hex(&authority[..8]) + JOIN_DOMAIN
+    hex::encode(&authority[..8]) + JOIN_DOMAIN
 }
 
 /// Creates a joiner's client configuration, which pins the CA with the fingerprint `authority`.
@@ -119,7 +118,7 @@ impl ServerCertVerifier for AuthorityVerifier {
         let Some(authority) = intermediates.iter().find(|one| spki_hash(one) == Some(self.authority)) else {
             let instead = intermediates.last().and_then(spki_hash);
             let _only_the_first_counts = self.presented.0.set(instead);
-            let reason = NotPresented(to_hex(&self.authority));
+            let reason = NotPresented(hex::encode(&self.authority));
             return Err(CertificateError::Other(OtherError(Arc::new(reason))).into());
         };
         let unsuitable = || Error::from(CertificateError::BadEncoding);

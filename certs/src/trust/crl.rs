@@ -6,8 +6,6 @@ use lineside_wire::REVOKED_MAX;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
-use crate::encoding::to_hex;
-
 /// A parsed CRL, whose signature is not yet verified.
 pub(super) struct Crl {
     /// The CRL number, which increases with each list of a CA.
@@ -40,7 +38,7 @@ pub(super) fn read(der: &[u8], authority: &CertificateDer<'_>) -> Result<Crl, St
     if revoked.len() > REVOKED_MAX {
         return Err(format!("it has more than {REVOKED_MAX} certificates"));
     }
-    let serials = revoked.iter().map(|one| to_hex(one.raw_serial())).collect();
+    let serials = revoked.iter().map(|one| hex::encode(one.raw_serial())).collect();
     let signed = crl.tbs_cert_list.as_ref().to_vec();
     Ok(Crl { number, serials, signed, signature: crl.signature_value.data.to_vec() })
 }

@@ -4,6 +4,7 @@ mod stations;
 
 use clap::Args;
 use lineside_gateway::status;
+use lineside_util::spelling;
 use lineside_wire::{Executed, FaultCode};
 use serde::Serialize;
 use serde_json::json;
@@ -291,8 +292,7 @@ impl ExplainArgs {
         let alias = OPENAI_ALIASES.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(wanted));
         let wanted = alias.map_or(wanted.as_str(), |(_, code)| *code);
         let names = rows.iter().map(|row| row.code).chain(of_stations.iter().map(|row| row.code));
-        let distance =
-            |name: &&str| strsim::damerau_levenshtein(&name.to_lowercase(), &wanted.to_lowercase());
+        let distance = |name: &&str| spelling::edits(&name.to_lowercase(), &wanted.to_lowercase());
         let nearest = names.min_by_key(distance).filter(|name| distance(name) <= wanted.len() / 3);
         let is_meant = |code: &str, number: Option<i32>| {
             code.eq_ignore_ascii_case(wanted) || number.is_some_and(|number| number.to_string() == wanted)

@@ -11,6 +11,7 @@ use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, AccessRole, ApiKeyId, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, WholeApiKey,
 };
+use lineside_util::spelling;
 use lineside_wire::{API_KEY_LOCAL_ONLY, allows_method};
 use serde::Serialize;
 
@@ -359,9 +360,7 @@ fn known_method(text: &str) -> Result<String, String> {
     if API_KEY_METHODS.iter().any(|method| allows_method(text, method)) {
         return Ok(text.to_owned());
     }
-    let distance = |method: &&&str| strsim::damerau_levenshtein(text, method);
-    let nearest =
-        API_KEY_METHODS.iter().min_by_key(distance).filter(|method| distance(method) <= method.len() / 2);
+    let nearest = spelling::closest(text, API_KEY_METHODS.iter().copied(), |method| method.len() / 2);
     let all = API_KEY_METHODS.join(", ");
     match nearest {
         Some(nearest) => Err(format!("did you mean {nearest}? There are {all}, and patterns with *")),

@@ -19,6 +19,7 @@ pub(crate) use list::size;
 
 use clap::{Args, Subcommand};
 use lineside_client::{Client, Roster};
+use lineside_util::spelling;
 use lineside_wire::{ModelName, method};
 
 use super::{
@@ -134,7 +135,7 @@ fn meant(word: &str) -> Option<String> {
         .get_subcommands()
         .filter(|command| !command.is_hide_set())
         .map(|command| command.get_name().to_owned());
-    names.filter(|name| strsim::damerau_levenshtein(name, word) <= name.len() / 4).min()
+    names.filter(|name| spelling::edits(name, word) <= name.len() / 4).min()
 }
 
 fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Format) -> Outcome {

@@ -45,6 +45,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use lineside_util::backoff;
 use lineside_wire::{ModelName, ModelVersion, NodeId};
 
 use crate::candidate::{Candidate, Fit, Serves, Wanted};
@@ -614,9 +615,8 @@ impl Balancer {
     fn eject(&self, peer: &Peer, reason: EjectionReason, leased_at: u64, now: u64) {
         // Calls that fail together have one cause, and eject the peer only once.
         let Some(ejections) = peer.begin_ejection(reason, leased_at, now) else { return };
-        let doublings = ejections.saturating_sub(1).min(16);
         let (shortest, longest) = self.settings().ejection_times();
-        let time = shortest.saturating_mul(1 << doublings).min(longest);
+        let time = backoff::exponential(shortest, ejections.saturating_sub(1), longest);
         // Jitter of ±20 %, so that gateways that lost a node together do not return to it together.
         let jittered = time.mul_f64(0.8 + 0.4 * self.random_fraction()).min(longest);
         peer.set_ejected_until(now + micros(jittered), now);

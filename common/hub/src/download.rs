@@ -13,7 +13,7 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
-use file::{PartialFile, hex};
+use file::PartialFile;
 
 use crate::{Event, Hub, HubError, Selection, external_data};
 
@@ -32,7 +32,7 @@ impl Download {
         // Another commit or variant has other files under the same paths.
         let key = digest(&SHA256, format!("{}/{}", selection.commit(), selection.file).as_bytes());
         let staging =
-            parent.join(format!(".{}-{}.partial", selection.reference.name, hex(&key.as_ref()[..6])));
+            parent.join(format!(".{}-{}.partial", selection.reference.name, hex::encode(&key.as_ref()[..6])));
         let lock = fs::create_dir_all(&staging).and_then(|()| File::open(&staging));
         let lock = lock.map_err(HubError::disk(&staging))?;
         match lock.try_lock() {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, Shared};
+use lineside_util::backoff;
 use lineside_wire::NodeId;
 use tokio::time::Instant;
 
@@ -41,8 +42,7 @@ impl State {
 
 /// Returns the backoff after `failures` consecutive failures.
 fn backoff_after(failures: u32, timing: &Timing) -> Duration {
-    let factor = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
-    timing.redial_min.saturating_mul(factor).min(timing.redial_max)
+    backoff::exponential(timing.redial_min, failures.saturating_sub(1), timing.redial_max)
 }
 
 impl Dials {

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use lineside_util::varint;
+
 /// A field of a protobuf message, by where it lies.
 pub struct Field {
     /// Its field number.
@@ -42,16 +44,7 @@ pub fn fields(message: &[u8]) -> Option<Vec<Field>> {
 
 /// Decodes the varint at `at`, and advances `at` past it.
 pub fn read(message: &[u8], at: &mut usize) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *message.get(*at)?;
-        *at += 1;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
+    varint::decode(|| message.get(*at).copied().inspect(|_| *at += 1).ok_or(())).ok()?
 }
 
 /// Encodes a varint.

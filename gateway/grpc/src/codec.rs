@@ -8,6 +8,7 @@ use std::{any::TypeId, marker::PhantomData};
 
 use bytes::{Buf as _, Bytes};
 use lineside_gateway_core::errors::invalid;
+use lineside_util::varint;
 use lineside_wire::{Fault, FaultCode, Limits, RANK_MAX, TENSORS_MAX};
 use prost::Message;
 use tonic::{
@@ -201,16 +202,8 @@ fn for_each_field<'a>(
 
 /// Reads a varint: groups of seven bits, least significant first.
 fn varint(bytes: &mut &[u8]) -> Result<u64, Fault> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (first, rest) = bytes.split_first().ok_or_else(|| malformed("it ends within a number"))?;
-        *bytes = rest;
-        value |= u64::from(first & 0x7f) << shift;
-        if *first < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err(malformed("a number has more than 64 bits"))
+    let next_byte = || bytes.split_off_first().copied().ok_or_else(|| malformed("it ends within a number"));
+    varint::decode(next_byte)?.ok_or_else(|| malformed("a number has more than 64 bits"))
 }
 
 #[cfg(test)]

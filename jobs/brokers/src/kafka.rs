@@ -32,7 +32,6 @@ use tokio::{
 
 use crate::{
     BrokerConfig, Member, SaslMechanism,
-    hex::{from_hex, to_hex},
     request::{Content, PART},
     session::{
         Acknowledgement, Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message,
@@ -224,8 +223,8 @@ fn message(record: ConsumerRecord, requests: &str) -> Message<(i32, i64)> {
         // It is one of the topic that is named.
         partition: partition.filter(|_| reply_topic.is_some()),
         topic: reply_topic.unwrap_or_else(|| results(requests)),
-        correlation: header(CORRELATION).map(|bytes| to_hex(bytes)),
-        key: record.key.as_ref().map(|bytes| to_hex(bytes)),
+        correlation: header(CORRELATION).map(hex::encode),
+        key: record.key.as_ref().map(hex::encode),
     };
     let place = || format!("{}/{}", record.partition, record.offset).into_bytes();
     Message {
@@ -240,7 +239,9 @@ fn message(record: ConsumerRecord, requests: &str) -> Message<(i32, i64)> {
 
 impl Address {
     fn record(&self, answer: &Answer) -> Record {
-        let bytes = |digits: &Option<String>| digits.as_deref().and_then(from_hex).map(Bytes::from);
+        let bytes = |digits: &Option<String>| {
+            digits.as_deref().and_then(|digits| hex::decode(digits).ok()).map(Bytes::from)
+        };
         let mut record =
             Record::new(&*self.topic, answer.body.clone()).header("status", answer.status.to_string());
         if let Some(job) = answer.job {

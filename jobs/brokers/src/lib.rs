@@ -39,7 +39,6 @@ mod config;
 mod field;
 mod folder;
 mod hash;
-mod hex;
 mod host;
 #[cfg(feature = "kafka")]
 mod kafka;

@@ -33,7 +33,6 @@ use tokio_rustls::rustls::ClientConfig;
 use crate::{
     BrokerConfig, Member,
     hash::hash,
-    hex::{from_hex, to_hex},
     server::{Server, Stream, password},
     session::{CONNECT_WITHIN, Lost},
 };
@@ -110,7 +109,7 @@ struct Address {
 
 impl Address {
     fn new(topic: String, correlation: Option<&Bytes>) -> Self {
-        Self { topic, correlation: correlation.map(|bytes| to_hex(bytes)) }
+        Self { topic, correlation: correlation.map(hex::encode) }
     }
 
     fn to_text(&self) -> String {
@@ -118,7 +117,7 @@ impl Address {
     }
 
     fn correlation(&self) -> Option<Bytes> {
-        from_hex(self.correlation.as_ref()?).map(Bytes::from)
+        hex::decode(self.correlation.as_ref()?).ok().map(Bytes::from)
     }
 }
 

@@ -55,7 +55,7 @@ impl ReplicationSecret {
     #[must_use]
     pub fn fingerprint(&self) -> String {
         let hash = digest(&SHA256, self.0.as_bytes());
-        hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&hash.as_ref()[..8])
     }
 
     /// Returns the secret in plain text, for authentication.

@@ -13,6 +13,7 @@ use lineside_certs::WebName;
 use lineside_disk::{text, toml_hint::with_hint};
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
+use lineside_util::spelling;
 use lineside_wire::WEB_NAMES_MAX;
 use toml::de::{DeTable, DeValue};
 
@@ -559,8 +560,8 @@ fn suggest(path: &str) -> Option<&'static Key> {
     };
     let distance = |key: &Key| match section {
         // Without a section, or with one that is right or wrong in the same way as the name, names are compared.
-        "" => strsim::damerau_levenshtein(name, key.name),
-        _ => strsim::damerau_levenshtein(path, &key.path()),
+        "" => spelling::edits(name, key.name),
+        _ => spelling::edits(path, &key.path()),
     };
     // In the environment, one underscore too few.
     let joined = path.replace('.', "_").replace("__", "_");
@@ -575,8 +576,7 @@ fn suggest(path: &str) -> Option<&'static Key> {
 
 /// The array of tables that was probably meant by `[[route]]` or `[[gateway.routes]]`.
 fn suggest_tables(path: &str) -> Option<String> {
-    let is_meant =
-        |section: &&str| path.split('.').any(|part| strsim::damerau_levenshtein(part, section) <= 1);
+    let is_meant = |section: &&str| path.split('.').any(|part| spelling::edits(part, section) <= 1);
     SECTIONS.into_iter().map(|(section, _)| section).find(is_meant).map(|section| format!("[[{section}]]"))
 }
 

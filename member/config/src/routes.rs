@@ -3,6 +3,7 @@
 use lineside_gateway::upstream::config::{
     Protocol, Reason, RouteConfig, TargetConfig, UnsureConfig, UnsureMode, UpstreamConfig,
 };
+use lineside_util::spelling;
 use lineside_wire::ModelName;
 
 use super::{
@@ -169,9 +170,8 @@ impl LoadedConfig {
 fn mismatch(target: &TargetConfig, upstreams: &[UpstreamConfig]) -> Option<Problem> {
     let name = target.upstream.as_deref()?;
     let Some(upstream) = upstreams.iter().find(|upstream| upstream.name == name) else {
-        let distance = |known: &&str| strsim::damerau_levenshtein(name, known);
-        let nearest = upstreams.iter().map(|upstream| upstream.name.as_str()).min_by_key(distance);
-        let nearest = nearest.filter(|known| distance(known) <= EDITS_MAX);
+        let nearest =
+            spelling::closest(name, upstreams.iter().map(|upstream| upstream.name.as_str()), |_| EDITS_MAX);
         let hint = nearest.map(|known| format!(" (did you mean {known}?)")).unwrap_or_default();
         let remedy = "correct the name, or add an [[upstreams]] table; check a partial push with `config push --check`";
         return Some((format!("names the unknown upstream {name:?}{hint}"), remedy));

@@ -5,6 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap, ops::Range};
 use lineside_brokers::BrokerConfig;
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
+use lineside_util::spelling;
 use toml::{Spanned, de::DeValue};
 
 use super::{error::Mistake, keys::is_name, setting::Raw};
@@ -317,9 +318,8 @@ fn unknown<T: Table>(name: &str, place: Origin) -> Mistake {
             "put the key into a file in the data directory's secrets/, and name that file with key_file";
         return Mistake::Conflict { place, key: T::SECTION.to_owned(), why, remedy };
     }
-    let distance = |known: &&str| strsim::damerau_levenshtein(name, known);
     let known = T::KEYS.iter().map(|key| key.name).chain(T::NESTED);
-    let nearest = known.min_by_key(distance).filter(|known| distance(known) <= EDITS_MAX);
+    let nearest = spelling::closest(name, known, |_| EDITS_MAX);
     let suggestion = T::nested_key(name).or_else(|| Some(format!("{}.{}", T::SECTION, nearest?)));
     Mistake::UnknownKey { place, key: format!("{}.{name}", T::SECTION), suggestion }
 }

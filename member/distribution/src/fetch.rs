@@ -8,6 +8,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use lineside_util::backoff;
 use lineside_wire::{HeldPieces, NodeId};
 use tokio::time::Instant;
 
@@ -217,7 +218,7 @@ impl Fetch {
         if let Some(source) = self.sources.get_mut(&request.from) {
             source.asked = source.asked.saturating_sub(1);
             source.failures = source.failures.saturating_add(1);
-            source.rests_until = now + REST.saturating_mul(1 << source.failures.min(8)).min(REST_MAX);
+            source.rests_until = now + backoff::exponential(REST, source.failures, REST_MAX);
             if let Some(held) = &mut source.held {
                 held[request.piece as usize] = false;
             }

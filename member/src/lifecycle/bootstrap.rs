@@ -195,21 +195,18 @@ fn join_failure(failure: &EnrolFailure, role: Role) -> MemberError {
 
 /// Records which CA issued the token. Best effort: the member works without the record.
 fn record_join(state: &Path, token: &Token) {
-    let saved = disk::make_private_subdirectory(state)
-        .and_then(|()| disk::write_whole(&state.join(JOINED_FILE), hex(token.authority()).as_bytes(), 0o600));
+    let saved = disk::make_private_subdirectory(state).and_then(|()| {
+        disk::write_whole(&state.join(JOINED_FILE), hex::encode(token.authority()).as_bytes(), 0o600)
+    });
     if let Err(error) = saved {
         tracing::warn!(%error, "cannot record which token this machine joined with");
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Checks that a leftover `--join` token belongs to this member's cluster.
 fn check_same_cluster(config: &Config, identity: &Identity, token: &Token) -> Result<(), MemberError> {
     let joined = || fs::read_to_string(state_directory(config).join(JOINED_FILE)).unwrap_or_default();
-    if identity.trust().has_authority(token.authority()) || joined() == hex(token.authority()) {
+    if identity.trust().has_authority(token.authority()) || joined() == hex::encode(token.authority()) {
         return Ok(());
     }
     let data = config.data_dir();

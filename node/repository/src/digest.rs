@@ -1,9 +1,6 @@
 //! SHA-256, as hexadecimal digits: how a model's files, and what was found about them, are named.
 
-use std::{
-    fmt::Write as _,
-    io::{self, Read},
-};
+use std::io::{self, Read};
 
 use aws_lc_rs::digest::{Context, SHA256};
 
@@ -27,11 +24,7 @@ impl Sha256 {
 
     /// The hash in 64 hexadecimal digits.
     pub fn finish(self) -> String {
-        let mut digits = String::with_capacity(64);
-        for byte in self.0.finish().as_ref() {
-            let _infallible = write!(digits, "{byte:02x}");
-        }
-        digits
+        hex::encode(self.0.finish())
     }
 
     /// The hash of all that can be read.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use lineside_onnx::protobuf;
+use lineside_util::varint;
 use lineside_wire::{Datatype, TensorSpec};
 
 /// Field numbers of `onnx.proto`.
@@ -100,17 +101,12 @@ impl SeekingReader {
     }
 
     fn varint(&mut self) -> Option<u64> {
-        let mut value = 0;
-        for shift in (0..64).step_by(7) {
+        let next_byte = || {
             let mut byte = [0];
-            self.file.read_exact(&mut byte).ok()?;
             self.at += 1;
-            value |= u64::from(byte[0] & 0x7f) << shift;
-            if byte[0] < 0x80 {
-                return Some(value);
-            }
-        }
-        None
+            self.file.read_exact(&mut byte).map(|()| byte[0])
+        };
+        varint::decode(next_byte).ok()?
     }
 
     fn seek(&mut self, to: u64) -> Option<()> {

@@ -55,7 +55,7 @@ impl<'a> PartialFile<'a> {
         for _ in 0..attempts {
             self.fetch_with_retries(hub, url, report).await?;
             let (Hash::Lfs(expected) | Hash::Blob(expected)) = &self.remote.hash;
-            if hex(self.hasher.clone().finish().as_ref()).eq_ignore_ascii_case(expected) {
+            if hex::encode(self.hasher.clone().finish().as_ref()).eq_ignore_ascii_case(expected) {
                 return self.sync().map_err(HubError::disk(&self.path));
             }
             self.truncate()?;
@@ -147,8 +147,4 @@ fn hasher(remote: &RemoteFile) -> Context {
             hasher
         }
     }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

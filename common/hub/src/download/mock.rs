@@ -10,8 +10,6 @@ use std::{
 use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use super::hex;
-
 pub(super) const COMMIT: &str = "751bff37182d3f1213fa05d7196b954e230abad9";
 
 #[derive(Clone, Debug)]
@@ -78,8 +76,7 @@ pub(super) fn response(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
 
 /// The listing's entry of a file in Git LFS.
 pub(super) fn lfs(path: &str, content: &[u8]) -> Value {
-    let lfs =
-        json!({"oid": hex(digest(&SHA256, content).as_ref()), "size": content.len(), "pointerSize": 133});
+    let lfs = json!({"oid": hex::encode(digest(&SHA256, content).as_ref()), "size": content.len(), "pointerSize": 133});
     json!({"type": "file", "oid": "0".repeat(40), "size": content.len(), "lfs": lfs, "path": path})
 }
 

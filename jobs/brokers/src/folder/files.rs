@@ -14,7 +14,6 @@ use bytes::Bytes;
 use rustix::fs::OFlags;
 
 use super::source::{Stamp, is_ignored};
-use crate::hex::to_hex;
 
 /// Where files go that have a result, and those that have an error.
 pub(super) const DONE: &str = "done";
@@ -149,7 +148,7 @@ pub(super) fn read(directory: &Path, name: &OsStr, bytes_max: usize) -> io::Resu
     let is_whole = length == stamp.length
         && (!is_kept || chunk.len() as u64 == length)
         && Stamp::of(&file.metadata()?) == stamp;
-    let sha256 = Some(to_hex(sha256.finish().as_ref()));
+    let sha256 = Some(hex::encode(sha256.finish().as_ref()));
     Ok(is_whole.then(|| Snapshot { stamp, bytes: is_kept.then(|| chunk.into()), sha256 }))
 }
 

@@ -11,10 +11,7 @@ use std::{
     },
 };
 
-use crate::{
-    hash::hash,
-    hex::{from_hex, to_hex},
-};
+use crate::hash::hash;
 
 /// What the name of a result ends with.
 const RESULT: &str = ".result.json";
@@ -108,13 +105,13 @@ impl Source {
     /// As it is stored with a job. Earlier versions write and read the first three words.
     pub(super) fn to_text(&self) -> String {
         let sha256 = self.sha256.as_ref().map(|sha256| format!(" {sha256}")).unwrap_or_default();
-        format!("{} {} {}{sha256}", self.length, self.modified, to_hex(self.name.as_bytes()))
+        format!("{} {} {}{sha256}", self.length, self.modified, hex::encode(self.name.as_bytes()))
     }
 
     pub(super) fn from_text(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let (length, modified) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        let name = from_hex(words.next()?)?;
+        let name = hex::decode(words.next()?).ok()?;
         let sha256 = words.next().map(str::to_owned);
         let is_inside = name.split(|byte| *byte == b'/').all(|part| !matches!(part, b"" | b"." | b".."));
         let is_valid = is_inside && sha256.as_deref().is_none_or(is_sha256);
@@ -177,7 +174,7 @@ mod tests {
         let released = Source { name: "a".into(), length: 1, modified: 2, sha256: None };
         assert_eq!(Source::from_text("1 2 61"), Some(released));
         for name in ["", "..", "/", "/etc/x", "a/../../x", "a//b", "a/"] {
-            assert_eq!(Source::from_text(&format!("1 2 {}", to_hex(name.as_bytes()))), None, "{name}");
+            assert_eq!(Source::from_text(&format!("1 2 {}", hex::encode(name.as_bytes()))), None, "{name}");
         }
         for text in ["", "1 2", "x 2 61", "1 2 61 \"}"] {
             assert_eq!(Source::from_text(text), None, "{text}");

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use super::{Answer, STORE_AGAIN, SessionState, after, now, response::with_id};
 use crate::{
     Kind, MODEL_IDENTITY, field,
-    hex::to_hex,
     request::{self, Asked, Content},
 };
 
@@ -77,7 +76,7 @@ pub(super) fn new_job(
             key.update(&bytes.len().to_le_bytes());
             key.update(bytes);
         }
-        to_hex(key.finish().as_ref())
+        hex::encode(key.finish().as_ref())
     });
     let broker = Some(state.config.name.clone());
     NewJob {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use lineside_balancer::Roster;
 use lineside_distribution::{StoredCopy, Wanted};
+use lineside_util::backoff;
 use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, NodeId, PIECE_BYTES, SharedModels};
 use tokio::{
     sync::watch,
@@ -159,7 +160,7 @@ impl Fetches {
 
     fn record_failure(&mut self, copy: &ModelCopy, error: &FetchError) {
         let attempts = self.failures.get(&copy.manifest).map_or(0, |failure| failure.attempts);
-        let wait = BACKOFF_MIN.saturating_mul(1 << attempts.min(8)).min(BACKOFF_MAX);
+        let wait = backoff::exponential(BACKOFF_MIN, attempts, BACKOFF_MAX);
         let ModelCopy { name, version, .. } = copy;
         let reason = format!("{name} version {version} cannot be replicated here: {error}; retrying");
         if attempts == 0 {

@@ -5,6 +5,8 @@
 
 use std::io::{self, Read};
 
+use lineside_util::varint;
+
 use crate::digest::Sha256;
 
 /// What is read at once: few system calls, and no page that a small board would miss.
@@ -12,9 +14,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Deepest nesting of messages: where protobuf's own readers stop.
 const DEPTH_MAX: u32 = 100;
-
-/// Longest number on the wire, in bytes.
-const VARINT_BYTES_MAX: u32 = 10;
 
 /// Why a file is read no further.
 #[derive(Debug)]
@@ -201,15 +200,7 @@ impl<R: Read> Reader<R> {
     }
 
     fn varint(&mut self, end: u64) -> Result<u64, Stop> {
-        let mut number = 0;
-        for at in 0..VARINT_BYTES_MAX {
-            let byte = self.byte(end)?;
-            number |= u64::from(byte & 0x7f) << (7 * at);
-            if byte < 0x80 {
-                return Ok(number);
-            }
-        }
-        Err(self.wrong("a number does not end"))
+        varint::decode(|| self.byte(end))?.ok_or_else(|| self.wrong("a number does not end"))
     }
 
     fn fixed(&mut self, bytes: u32, within: Span) -> Result<Value, Stop> {

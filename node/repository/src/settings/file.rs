@@ -13,6 +13,7 @@ use lineside_disk::{
     text::{self, NotText},
     toml_hint::with_hint,
 };
+use lineside_util::spelling;
 use lineside_wire::ModelName;
 use serde::Deserialize as _;
 use toml::{
@@ -350,9 +351,9 @@ pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     if word.len() > WORD_BYTES_MAX {
         return None;
     }
-    let apart = |known: &str| strsim::osa_distance(word, known);
-    let (distance, near) = known.iter().map(|known| (apart(known), *known)).min()?;
-    (distance <= (word.len() / 3).max(1)).then_some(near)
+    // Sorted, so that a tie does not depend on the order of the list.
+    let known = std::collections::BTreeSet::from_iter(known.iter().copied());
+    spelling::closest(word, known, |_| (word.len() / 3).max(1))
 }
 
 #[cfg(test)]

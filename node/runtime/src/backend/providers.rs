@@ -10,6 +10,7 @@ use std::{
 };
 
 use lineside_node_repository::settings::{Execution, Precision};
+use lineside_util::spelling;
 use ort::{
     ep::{self, ArbitrarilyConfigurableExecutionProvider, ExecutionProvider, ExecutionProviderDispatch},
     session::builder::SessionBuilder,
@@ -324,9 +325,8 @@ fn known(name: &str) -> Result<&'static KnownProvider, OpenError> {
     let wanted = wanted.strip_suffix("executionprovider").unwrap_or(&wanted);
     KNOWN.iter().find(|known| known.names.contains(&wanted)).ok_or_else(|| {
         let names = KNOWN.iter().flat_map(|known| known.names);
-        let nearest = names.map(|known| (strsim::osa_distance(wanted, known), *known)).min();
-        let nearest = nearest.filter(|(distance, known)| distance * 2 < known.len());
-        let meant = nearest.map(|(_, known)| format!(": did you mean {known:?}?")).unwrap_or(";".to_owned());
+        let nearest = spelling::closest(wanted, names.copied(), |known| (known.len() - 1) / 2);
+        let meant = nearest.map(|known| format!(": did you mean {known:?}?")).unwrap_or(";".to_owned());
         let all: Vec<_> = KNOWN.iter().map(|known| known.names[0]).collect();
         let name = lineside_node_repository::clipped(name, 64);
         let all = all.join(", ");

@@ -25,6 +25,7 @@ use std::{
 
 use anyhow::Context as _;
 use lineside_client::Client;
+use lineside_util::backoff;
 use tokio::{
     sync::Notify,
     task::JoinSet,
@@ -356,7 +357,7 @@ impl<'a> Request<'a> {
 
     /// Rests before it is sent again; `false` when there is no time for that.
     async fn again(&mut self) -> bool {
-        let rest = BACKOFF[0].saturating_mul(1 << self.tries.min(8)).min(BACKOFF[1]);
+        let rest = backoff::exponential(BACKOFF[0], self.tries, BACKOFF[1]);
         if self.left() <= rest {
             return false;
         }

@@ -1,0 +1,5 @@
+//! Small pure functions that several crates share.
+
+pub mod backoff;
+pub mod spelling;
+pub mod varint;
