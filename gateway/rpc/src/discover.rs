@@ -23,6 +23,13 @@ pub fn document() -> &'static str {
     &DOCUMENT
 }
 
+/// Adds the schemas of the request bodies of this crate's HTTP routes, for the OpenAPI document.
+pub fn add_request_schemas(generator: &mut schemars::SchemaGenerator) {
+    generator.subschema_for::<crate::manage::login::Body>();
+    generator.subschema_for::<crate::stations::SwitchBody>();
+    generator.subschema_for::<crate::stations::TriggerBody>();
+}
+
 fn build() -> Value {
     let methods: Vec<_> = rows().map(method).collect();
     let errors: Map<_, _> =

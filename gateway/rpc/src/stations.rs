@@ -17,6 +17,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -274,24 +275,30 @@ pub(crate) async fn switch(shard: &Shard, caller: &Caller, params: SwitchParams)
     })
 }
 
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "Switch", extend("examples" = [{"to": "weld"}]))]
+pub(crate) struct SwitchBody {
+    /// The member that shall be active; default: the standby.
+    to: Option<String>,
+    /// Confirms that member's models and settings, and that an absent member is disconnected.
+    force: bool,
+}
+
 /// `POST /v1/stations/{station}/switch`.
 pub fn answer_switch<'a>(
     shard: &'a Shard,
     ctx: &'a mut RequestContext<'_>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        #[derive(Default, Deserialize)]
-        #[serde(default, deny_unknown_fields)]
-        struct Body {
-            to: Option<String>,
-            force: bool,
-        }
-
         let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
         let (json, _reservation) = ctx.json().await?;
-        let body =
-            if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
-        let Body { to, force } = body.map_err(|error| {
+        let body = if json.trim_ascii().is_empty() {
+            Ok(SwitchBody::default())
+        } else {
+            serde_json::from_slice(&json)
+        };
+        let SwitchBody { to, force } = body.map_err(|error| {
             Rejection::bad_request(format!(
                 "the body must be empty, or JSON such as {{\"to\":\"weld\"}}: {error}"
             ))
@@ -318,24 +325,30 @@ pub fn answer_list<'a>(
     })
 }
 
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Trigger", extend("examples" = [{"part": "4711"}]))]
+pub(crate) struct TriggerBody {
+    #[schemars(with = "Option<serde_json::Value>", extend("$ref" = "#/components/schemas/PartNumber"))]
+    part: Option<Part>,
+    #[schemars(with = "Option<serde_json::Value>", extend("$ref" = "#/components/schemas/Recipe"))]
+    recipe: Option<u16>,
+}
+
 /// `POST /v1/stations/{station}/trigger`.
 pub fn answer_trigger<'a>(
     shard: &'a Shard,
     ctx: &'a mut RequestContext<'_>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        #[derive(Default, Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Body {
-            part: Option<Part>,
-            recipe: Option<u16>,
-        }
-
         let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
         let (json, _reservation) = ctx.json().await?;
-        let body =
-            if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
-        let Body { part, recipe } = body.map_err(|error| {
+        let body = if json.trim_ascii().is_empty() {
+            Ok(TriggerBody::default())
+        } else {
+            serde_json::from_slice(&json)
+        };
+        let TriggerBody { part, recipe } = body.map_err(|error| {
             Rejection::bad_request(format!(
                 "the body must be empty, or JSON such as {{\"part\":\"4711\",\"recipe\":2}}: {error}"
             ))

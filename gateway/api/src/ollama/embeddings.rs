@@ -24,11 +24,16 @@ struct Request<'a> {
     input: &'a RawValue,
 }
 
-#[derive(Deserialize)]
-struct OneRequest<'a> {
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "OllamaEmbedOneRequest")]
+#[schemars(extend("examples" = [{"model": "embed", "prompt": "the left bearing is warm"}]))]
+pub(super) struct OneRequest<'a> {
+    /// The model's name; a tag after a colon is its version, or `latest`.
     #[serde(borrow)]
     model: Cow<'a, str>,
+    /// The text.
     #[serde(borrow)]
+    #[schemars(with = "String")]
     prompt: &'a RawValue,
 }
 

@@ -25,6 +25,12 @@ pub use models::{Models, Show, Version};
 use response::Form;
 pub use response::Part;
 
+/// Adds the schemas of the requests that one type describes whole, for the OpenAPI document.
+pub fn add_request_schemas(generator: &mut schemars::SchemaGenerator) {
+    generator.subschema_for::<embeddings::OneRequest<'_>>();
+    generator.subschema_for::<models::ShowRequest<'_>>();
+}
+
 pub fn answer<'a>(
     ctx: &'a mut RequestContext<'_>,
     action: OllamaAction,

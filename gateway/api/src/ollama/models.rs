@@ -102,11 +102,13 @@ pub struct Version {
     version: &'static str,
 }
 
-#[derive(Deserialize)]
-struct ShowRequest<'a> {
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "OllamaShowRequest", extend("examples" = [{"model": "talk"}]))]
+pub(super) struct ShowRequest<'a> {
+    /// The model's name; a tag after a colon is its version, or `latest`.
     #[serde(default, borrow)]
     model: Text<'a>,
-    /// The same by its first name.
+    /// The older name of `model`.
     #[serde(default, borrow)]
     name: Text<'a>,
 }

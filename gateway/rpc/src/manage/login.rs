@@ -10,6 +10,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     transport::response::HttpResponse,
 };
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,15 +20,17 @@ use crate::services::Shard;
 /// The maximum size of a login body. The route is unauthenticated, even where keys are required.
 const BODY_BYTES_MAX: u64 = 256;
 
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "LoginCode", extend("examples" = [{"code": "lsc_0123456789abcdef0123456789abcdef"}]))]
+pub(crate) struct Body {
+    /// From the link of `lineside login`.
+    code: String,
+}
+
 /// `POST /v1/login`: exchanges a code for a session.
 pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Body {
-            code: String,
-        }
-
         // The parser's own message could repeat the code.
         let malformed = || {
             Rejection::bad_request(format!(

@@ -7,7 +7,6 @@ mod batches;
 mod generate;
 mod infer;
 mod jsonrpc;
-mod login;
 mod ollama;
 mod openai;
 mod predict;
@@ -36,6 +35,8 @@ pub(super) fn schemas() -> Map<String, Value> {
     taken.subschema_for::<shared_memory::Registration>();
     taken.subschema_for::<jobs::Create>();
     taken.subschema_for::<jobs::NewBatch>();
+    ollama_api::add_request_schemas(&mut taken);
+    lineside_gateway_rpc::discover::add_request_schemas(&mut taken);
     let mut given = settings.for_serialize().into_generator();
     given.subschema_for::<errors::ErrorBody<'_>>();
     given.subschema_for::<health::Live>();
@@ -78,7 +79,6 @@ pub(super) fn schemas() -> Map<String, Value> {
         generate::schemas(),
         infer::schemas(),
         jsonrpc::schemas(),
-        login::schemas(),
         ollama::schemas(),
         openai::schemas(),
         predict::schemas(),

@@ -72,15 +72,5 @@ pub(super) fn schemas() -> Value {
             }),
             json!({"model": "embed", "input": ["the left bearing is warm", "scratch on the lid"]}),
         ),
-        "OllamaEmbedOneRequest": request(
-            &["model", "prompt"],
-            json!({"model": model(), "prompt": text("The text.")}),
-            json!({"model": "embed", "prompt": "the left bearing is warm"}),
-        ),
-        "OllamaShowRequest": {
-            "type": "object",
-            "properties": {"model": model(), "name": text("The older name of `model`.")},
-            "examples": [{"model": "talk"}],
-        },
     })
 }

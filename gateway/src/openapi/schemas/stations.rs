@@ -3,29 +3,10 @@
 use lineside_gateway_rpc::discover;
 use serde_json::{Value, json};
 
-use super::named;
+use super::text;
 
 pub(super) fn schemas() -> Value {
     let mut all = discover::station_schemas();
-    all["Trigger"] = json!({
-        "type": "object",
-        "properties": {"part": named("PartNumber"), "recipe": named("Recipe")},
-        "additionalProperties": false,
-        "examples": [{"part": "4711"}],
-    });
-    let text = |about: &str| json!({"type": "string", "description": about});
-    all["Switch"] = json!({
-        "type": "object",
-        "properties": {
-            "to": text("The member that shall be active; default: the standby."),
-            "force": {
-                "type": "boolean",
-                "description": "Confirms its models and settings, and that an absent member is disconnected.",
-            },
-        },
-        "additionalProperties": false,
-        "examples": [{"to": "weld"}],
-    });
     all["StationChange"] = json!({
         "type": "object",
         "required": ["settings"],
