@@ -79,6 +79,8 @@ pub(crate) struct Counters {
     last_ms: AtomicU64,
     rows: AtomicU64,
     runs: AtomicU64,
+    /// The time of all runs, also of those whose batch size has no entry in `sizes`.
+    busy: Sum,
     success: Sum,
     fail: Sum,
     queue: Sum,
@@ -199,6 +201,7 @@ impl Counters {
         self.runs.fetch_add(runs.len() as u64, Relaxed);
         self.last_ms.fetch_max(now_ms, Relaxed);
         for run in runs {
+            self.busy.add(run.input + run.infer + run.output);
             if let Some(size) = self.size(run.rows) {
                 size.input.add(run.input);
                 size.infer.add(run.infer);
@@ -209,13 +212,12 @@ impl Counters {
 
     /// Returns the version's cumulative session time and queue delay.
     pub(crate) fn usage(&self, id: &VersionId) -> ModelUsage {
-        let parts = self.sizes.iter().flat_map(|size| [&size.input, &size.infer, &size.output]);
         let time = |ns: u64| Duration::from_nanos(ns);
         let Spent { count: calls, ns: waited } = self.queue.read();
         ModelUsage {
             name: id.name.clone(),
             version: id.version,
-            busy: time(parts.map(|part| part.read().ns).fold(0, u64::saturating_add)),
+            busy: time(self.busy.read().ns),
             calls,
             waited: time(waited),
             refused: self.rejected.load(Relaxed).saturating_add(self.expired.load(Relaxed)),
@@ -325,6 +327,13 @@ mod tests {
         let sizes: Vec<_> =
             read.batches.iter().map(|batch| (batch.batch_size, batch.compute_infer)).collect();
         assert_eq!(sizes, [(8, spent(1, 20)), (32, spent(1, 20))]);
+    }
+
+    #[test]
+    fn busy_time_counts_the_runs_of_every_batch_size() {
+        let counters = Counters::default();
+        counters.ran(&Vec::from_iter((1..=100).map(run)), 77);
+        assert_eq!(counters.usage(&id("weld")).busy, Duration::from_nanos(100 * 321));
     }
 
     #[test]

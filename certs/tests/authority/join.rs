@@ -76,12 +76,14 @@ fn requests_that_cannot_be_used_are_refused_and_leave_the_token_open() {
         assert!(matches!(refused, JoinRefusal::Request(_)), "{refused}");
         assert_eq!(ca.last_line()["event"], "token_refused");
     }
+    let csr = request(&key());
     let nameless = JoinParams {
         name: "a/b".to_owned(),
-        proof: ByteArray::new(token.proof(&EXPORTER, Role::Node, "a/b", &request(&key()))),
-        ..join_params(&token, Role::Node, &request(&key()))
+        proof: ByteArray::new(token.proof(&EXPORTER, Role::Node, "a/b", &csr)),
+        ..join_params(&token, Role::Node, &csr)
     };
-    assert!(ca.join(&nameless).is_err());
+    let refused = ca.join(&nameless).unwrap_err();
+    assert!(matches!(refused, JoinRefusal::Request(_)), "{refused}");
     ca.join(&join_params(&token, Role::Node, &request(&key()))).unwrap();
 }
 

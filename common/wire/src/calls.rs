@@ -441,7 +441,7 @@ pub struct MemberRow {
     #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub address: SocketAddr,
     /// The membership state: `alive`, `suspect`, `down`, `left` or `revoked`.
-    #[cfg_attr(feature = "schema", schemars(extend("enum" = ["alive", "suspect", "down", "left"])))]
+    #[cfg_attr(feature = "schema", schemars(extend("enum" = ["alive", "suspect", "down", "left", "revoked"])))]
     pub state: String,
     /// The member's role.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -300,15 +300,17 @@ fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Fault> {
         )
     };
     let (unit, digits) = value.as_bytes().split_last().ok_or_else(malformed)?;
-    let is_number = (1..=DIGITS_MAX).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
-    let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit.wrapping_sub(b'0')));
-    match (is_number, unit) {
-        (true, b'H') => Ok(Some(Duration::from_secs(number * 3_600))),
-        (true, b'M') => Ok(Some(Duration::from_secs(number * 60))),
-        (true, b'S') => Ok(Some(Duration::from_secs(number))),
-        (true, b'm') => Ok(Some(Duration::from_millis(number))),
-        (true, b'u') => Ok(Some(Duration::from_micros(number))),
-        (true, b'n') => Ok(Some(Duration::from_nanos(number))),
+    if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
+        return Err(malformed());
+    }
+    let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
+    match unit {
+        b'H' => Ok(Some(Duration::from_secs(number * 3_600))),
+        b'M' => Ok(Some(Duration::from_secs(number * 60))),
+        b'S' => Ok(Some(Duration::from_secs(number))),
+        b'm' => Ok(Some(Duration::from_millis(number))),
+        b'u' => Ok(Some(Duration::from_micros(number))),
+        b'n' => Ok(Some(Duration::from_nanos(number))),
         _ => Err(malformed()),
     }
 }
@@ -330,7 +332,7 @@ mod tests {
         assert_eq!(timeout("1500m"), Ok(Some(Duration::from_millis(1_500))));
         assert_eq!(timeout("7u"), Ok(Some(Duration::from_micros(7))));
         assert_eq!(timeout("0n"), Ok(Some(Duration::ZERO)));
-        for malformed in ["", "S", "5", "5s", "-1S", "1.5S", "123456789S", "1 S"] {
+        for malformed in ["", "S", "5", "5s", "-1S", "1.5S", "123456789S", "1 S", "999999999999999999999S"] {
             assert!(timeout(malformed).is_err(), "{malformed:?} was taken for a timeout");
         }
     }

@@ -72,7 +72,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     Operation::post(Endpoint::Login, "login", "Server", "logIn", &["/v1/login"])
         .describe(
             "Log in to the web UI",
-            "Exchanges the single-use code of `lineside login` for a key in the operator role, which only this \
+            "Exchanges the single-use code of `lineside login` for a key in that code's role, which only this \
              gateway accepts.",
         )
         .public()

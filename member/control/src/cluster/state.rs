@@ -227,7 +227,7 @@ impl ClusterState {
         if !self.is_complete.load(Ordering::Relaxed) {
             let initial_sync = *self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner);
             let is_complete = initial_sync.is_complete(&self.snapshot.load().view, Instant::now());
-            self.is_complete.store(is_complete, Ordering::Relaxed);
+            self.is_complete.fetch_or(is_complete, Ordering::Relaxed);
         }
         self.is_complete.load(Ordering::Relaxed)
     }

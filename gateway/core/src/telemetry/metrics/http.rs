@@ -16,11 +16,14 @@ use super::CLIENT_GONE;
 use crate::endpoints::LABELS;
 
 /// The statuses that are counted separately, each with its label; 499 is a client that disconnected.
-const STATUSES: [(u16, &str); 23] = [
+const STATUSES: [(u16, &str); 29] = [
     // A WebSocket was opened.
     (101, "101"),
     (200, "200"),
+    (201, "201"),
+    (202, "202"),
     (204, "204"),
+    (302, "302"),
     (304, "304"),
     (400, "400"),
     (401, "401"),
@@ -28,9 +31,12 @@ const STATUSES: [(u16, &str); 23] = [
     (404, "404"),
     (405, "405"),
     (408, "408"),
+    (409, "409"),
+    (410, "410"),
     (413, "413"),
     (414, "414"),
     (415, "415"),
+    (422, "422"),
     (426, "426"),
     (429, "429"),
     (431, "431"),
@@ -114,5 +120,20 @@ impl Collector for Requests {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::STATUSES;
+    use crate::endpoints::operations;
+
+    #[test]
+    fn every_declared_status_has_a_label() {
+        for operation in operations() {
+            for status in operation.also.iter().map(|(status, _)| *status).chain(operation.receipt) {
+                assert!(STATUSES.contains(&(status, &status.to_string())), "{status} of {}", operation.id);
+            }
+        }
     }
 }

@@ -98,7 +98,8 @@ impl HttpsCertificateManager {
                     self.check_issuer();
                     self.refresh_trust();
                 }
-                Ok(()) = self.parts.settings.changed() => self.reload(),
+                // A read of the former paths must not end after that of the new ones.
+                Ok(()) = self.parts.settings.changed(), if !self.busy => self.reload(),
                 Some(done) = self.jobs.join_next() => if self.finish_job(done).is_err() {
                     return "the manager of the HTTPS certificate";
                 },
