@@ -307,7 +307,7 @@ impl Authority {
             let key = keys::generate()?;
             let certified = draft.issue(&key, subject, Vec::new())?;
             Ok(Issued {
-                certificate: certified.chain.iter().map(|one| pem("CERTIFICATE", one)).collect(),
+                certificate: certified.chain.iter().map(|der| pem("CERTIFICATE", der)).collect(),
                 key: Zeroizing::new(key.serialize_pem()),
                 authority: draft.held.bundle(),
                 trust: Some(draft.registry.trust.signed()),

@@ -28,7 +28,7 @@ pub(crate) fn is_trusted_server(trust: &Trust, chain: &[CertificateDer<'_>]) -> 
 fn is_trusted_for(trust: &Trust, chain: &[CertificateDer<'_>], usage: webpki::KeyUsage) -> bool {
     let Some((leaf, intermediates)) = chain.split_first() else { return false };
     let begins =
-        chain.iter().map(|one| ParsedCertificate::of(one).map(|parsed| parsed.not_before).unwrap_or(0)).max();
+        chain.iter().map(|der| ParsedCertificate::of(der).map(|parsed| parsed.not_before).unwrap_or(0)).max();
     let when = since_1970(begins.unwrap_or(0)).duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let when = UnixTime::since_unix_epoch(when);
     let anchors: Vec<_> = trust

@@ -43,13 +43,13 @@
 //!
 //! # let data = tempfile::tempdir()?;
 //! # let data = data.path();
-//! # let exporter = [0; 32]; // Of the TLS connection between the two.
+//! # let exporter = [0; 32]; // Keying material exported from the TLS connection to the CA host.
 //! let now = SystemTime::now();
 //! let authority = Authority::create(&data.join("ca"), "plant 2", now)?;
 //! let order = TokenOrder { role: Role::Client, name: None, lifetime: TOKEN_LIFETIME };
 //! let line = authority.create_token(&order, now)?.at(vec!["10.0.0.7:7443".to_owned()]).to_string();
 //!
-//! // On the new machine: the key is made there and never leaves it, and neither does the token's secret.
+//! // On the new machine: generate a key. Neither the key nor the token's secret is ever sent.
 //! let token: Token = line.parse()?;
 //! let request = CertificateRequest::new();
 //! let params = request.join_params(&token, Role::Client, "camera-4", &exporter);

@@ -261,7 +261,7 @@ impl Trust {
     pub fn lacks_revocations(&self) -> bool {
         let Some(list) = self.signed.as_ref().and_then(|signed| decode(signed).ok()) else { return false };
         let nodes: BTreeSet<_> = list.revoked_nodes.into_iter().collect();
-        let keys: BTreeSet<_> = list.revoked_keys.iter().map(|one| *one.id).collect();
+        let keys: BTreeSet<_> = list.revoked_keys.iter().map(|key| *key.id).collect();
         let is_reinstated = |id: &[u8; 8]| self.revoked_keys.contains_key(id) && !keys.contains(id);
         !self.revoked_nodes.is_subset(&nodes) || list.keys.iter().any(|key| is_reinstated(&key.id))
     }
@@ -353,7 +353,7 @@ impl Trust {
         };
         let Some(root) = self.roots.iter().find(has_fingerprint) else { return false };
         let bytes = signed_bytes(&signed.document);
-        signed.signatures.iter().any(|one| root.has_signed(&bytes, &one.signature))
+        signed.signatures.iter().any(|entry| root.has_signed(&bytes, &entry.signature))
     }
 
     /// Verifies a signature with the issuing CA's key.
@@ -378,11 +378,8 @@ impl Trust {
         check_count(list.authorities.len())?;
         check_keys(&list)?;
         let cluster = list.cluster;
-        let roots = list
-            .authorities
-            .into_iter()
-            .map(|one| Root::read(one, cluster))
-            .collect::<Result<Vec<_>, _>>()?;
+        let roots =
+            list.authorities.into_iter().map(|ca| Root::read(ca, cluster)).collect::<Result<Vec<_>, _>>()?;
         check_order(&roots)?;
         if list.number == 0 {
             return Err(TrustError::Damaged("its version is 0".to_owned()));
@@ -397,7 +394,7 @@ impl Trust {
         let stamp = TrustStamp { number: list.number, hash: hash(&signed.document) };
         let issuing = list.issuing;
         let revoked_nodes = list.revoked_nodes.into_iter().collect();
-        let revoked_keys: BTreeMap<_, _> = list.revoked_keys.iter().map(|one| (*one.id, *one)).collect();
+        let revoked_keys: BTreeMap<_, _> = list.revoked_keys.iter().map(|key| (*key.id, *key)).collect();
         let live = |key: &ApiKey| !revoked_keys.contains_key(&*key.id);
         let keys = list.keys.into_iter().filter(live).collect();
         let signed = Some(signed.clone());

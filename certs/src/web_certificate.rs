@@ -59,7 +59,7 @@ impl WebCertificate {
             return Err(EnrolError::TooManyCertificates(answer.certificates.len()));
         }
         let chain: Vec<_> =
-            answer.certificates.iter().map(|one| CertificateDer::from(one.to_vec())).collect();
+            answer.certificates.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
         let parsed = ParsedCertificate::of(chain.first().ok_or(EnrolError::NoCertificate)?)?;
         let own = csr::read(&request.csr).expect("it was made or read before").key;
         if rcgen::PublicKeyData::der_bytes(&own) != parsed.public_key {

@@ -75,7 +75,7 @@ impl Draft<'_> {
                 let node = Some(used.node);
                 let serial = Some(used.serial);
                 self.lines.push(Line { node, serial, ..audit_line(event) });
-                let certificates = used.certificates.into_iter().map(|one| ByteBuf::from(one.0)).collect();
+                let certificates = used.certificates.into_iter().map(|der| ByteBuf::from(der.0)).collect();
                 Ok(enrolled(&self.registry, certificates, seconds(self.now)))
             }
             Err(refusal) => {
@@ -146,7 +146,7 @@ impl Draft<'_> {
             node: certified.row.node,
             key,
             serial: certified.row.serial.clone(),
-            certificates: certified.chain.iter().map(|one| Certificate(one.to_vec())).collect(),
+            certificates: certified.chain.iter().map(|der| Certificate(der.to_vec())).collect(),
         };
         self.registry.use_token(token, used.clone())?;
         let line = certified.line(Event::CertificateIssued);
@@ -222,7 +222,7 @@ impl Draft<'_> {
             return Err(RenewRefusal::Revoked);
         }
         match self.registry.find(peer.node, &peer.serial) {
-            // Another CA host issued it, and may be lost. A revocation of it would still be in the merged lists.
+            // Another CA host issued the certificate, and may be lost. A revocation would still be in the merged lists.
             None if self.registry.may_be_newest(peer, self.now) => Ok(()),
             None => Err(RenewRefusal::Unknown),
             Some(row) if row.revoked.is_some() => Err(RenewRefusal::Revoked),

@@ -41,7 +41,7 @@ pub(super) fn publish(
     let plan = registry.plan(above, now);
     let document = document(registry, held, remote, &plan)?;
     let bytes = signed_bytes(&document);
-    let keys = held.authorities.iter().filter_map(|one| Some((one.generation, one.issuer.as_ref()?.key())));
+    let keys = held.authorities.iter().filter_map(|ca| Some((ca.generation, ca.issuer.as_ref()?.key())));
     let signatures = keys.map(|(generation, key)| {
         Ok(TrustSignature { generation, signature: ByteBuf::from(key.sign(&bytes)?) })
     });
@@ -130,7 +130,7 @@ pub(super) fn read(
     }
     let bytes = signed_bytes(&signed.document);
     let is_trusted = signed.signatures.iter().any(|signature| {
-        let signer = held.authorities.iter().find(|one| one.generation == signature.generation);
+        let signer = held.authorities.iter().find(|ca| ca.generation == signature.generation);
         signer.is_some_and(|signer| signer.has_signed(&bytes, &signature.signature))
     });
     if !is_trusted {

@@ -284,7 +284,7 @@ impl Registry {
             authorities: self
                 .generations
                 .iter()
-                .map(|one| (one.number, self.serials_of(one.number)))
+                .map(|generation| (generation.number, self.serials_of(generation.number)))
                 .collect(),
             revoked_nodes: self.revoked_nodes.keys().copied().collect(),
             keys: keys.live.into_values().collect(),

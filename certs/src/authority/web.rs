@@ -99,7 +99,7 @@ impl Draft<'_> {
         match self.web_certificate(peer, params) {
             Ok((chain, line)) => {
                 self.lines.push(line);
-                let chain = chain.iter().map(|one| ByteBuf::from(one.to_vec())).collect();
+                let chain = chain.iter().map(|der| ByteBuf::from(der.to_vec())).collect();
                 Ok(enrolled(&self.registry, chain, seconds(self.now)))
             }
             Err(refusal) => {
@@ -175,7 +175,7 @@ impl Draft<'_> {
         // Clients reject the whole certificate if one name violates the constraints of any CA in the chain. CAs that
         // predate HTTPS support permit only the members' DNS names.
         let is_permitted =
-            |name: &WebName| self.held.authorities.iter().all(|one| permits(&one.certificate, name));
+            |name: &WebName| self.held.authorities.iter().all(|ca| permits(&ca.certificate, name));
         let (names, omitted): (Vec<_>, Vec<_>) = names.into_iter().partition(is_permitted);
         if names.is_empty() {
             Err(RenewRefusal::Request(

@@ -123,7 +123,7 @@ fn chain_of<'a>(
     if answer.certificates.len() > CHAIN_MAX {
         return Err(EnrolError::TooManyCertificates(answer.certificates.len()));
     }
-    let chain: Vec<_> = answer.certificates.iter().map(|one| CertificateDer::from(&one[..])).collect();
+    let chain: Vec<_> = answer.certificates.iter().map(|der| CertificateDer::from(&der[..])).collect();
     let parsed = ParsedCertificate::of(chain.first().ok_or(EnrolError::NoCertificate)?)?;
     let own = csr::read(&request.csr).expect("it was made or read before").key;
     if rcgen::PublicKeyData::der_bytes(&own) != parsed.public_key {
@@ -171,7 +171,7 @@ pub fn request_from_pem(text: &str) -> Result<Vec<u8>, EnrolError> {
 /// since it would be stale on arrival.
 #[must_use]
 pub fn enrolled_to_pem(answer: &Enrolled) -> String {
-    let chain: Vec<_> = answer.certificates.iter().map(|one| CertificateDer::from(&one[..])).collect();
+    let chain: Vec<_> = answer.certificates.iter().map(|der| CertificateDer::from(&der[..])).collect();
     pem::certificates(&chain) + &pem::write(pem::TRUST, &files::trust_to_bytes(&answer.trust))
 }
 

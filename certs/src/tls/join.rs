@@ -115,7 +115,7 @@ impl ServerCertVerifier for AuthorityVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(authority) = intermediates.iter().find(|one| spki_hash(one) == Some(self.authority)) else {
+        let Some(authority) = intermediates.iter().find(|der| spki_hash(der) == Some(self.authority)) else {
             let instead = intermediates.last().and_then(spki_hash);
             let _only_the_first_counts = self.presented.0.set(instead);
             let reason = NotPresented(hex::encode(&self.authority));

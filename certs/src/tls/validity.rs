@@ -26,7 +26,7 @@ pub(super) fn verification_time(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
 ) -> UnixTime {
-    let begins = std::iter::once(leaf).chain(intermediates).filter_map(|one| ParsedCertificate::of(one).ok());
+    let begins = std::iter::once(leaf).chain(intermediates).filter_map(|der| ParsedCertificate::of(der).ok());
     let latest = begins.map(|parsed| parsed.not_before).max().unwrap_or(0);
     UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs().max(latest)))
 }

@@ -38,7 +38,7 @@ pub(super) fn read(der: &[u8], authority: &CertificateDer<'_>) -> Result<Crl, St
     if revoked.len() > REVOKED_MAX {
         return Err(format!("it has more than {REVOKED_MAX} certificates"));
     }
-    let serials = revoked.iter().map(|one| hex::encode(one.raw_serial())).collect();
+    let serials = revoked.iter().map(|entry| hex::encode(entry.raw_serial())).collect();
     let signed = crl.tbs_cert_list.as_ref().to_vec();
     Ok(Crl { number, serials, signed, signature: crl.signature_value.data.to_vec() })
 }

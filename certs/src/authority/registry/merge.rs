@@ -154,7 +154,8 @@ impl Registry {
     fn content(&self, now: u64) -> Content {
         let serials =
             |generation: u32| self.serials_of(generation).into_iter().map(|(serial, _)| serial).collect();
-        let authorities = self.generations.iter().map(|one| (one.number, serials(one.number)));
+        let authorities =
+            self.generations.iter().map(|generation| (generation.number, serials(generation.number)));
         (self.revoked_nodes.keys().copied().collect(), authorities.collect(), self.listed_keys(now))
     }
 
