@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! byte  0        1      2..4         4..8               8..12
-//!      | version | kind | 0 (later) | document length | payload length |      all little-endian
+//!      | version | kind | reserved  | document length | payload length |      all little-endian
 //! ```
 
 use crate::{Fault, FaultCode};

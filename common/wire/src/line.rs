@@ -12,7 +12,7 @@ use crate::{CallContext, GeneratedItem, InferParams, decode_part};
 pub const YIELDED_PARAMETER: &str = "yielded_to_line";
 
 impl CallContext {
-    /// As `affinity`, this marks a call with line priority. Only a gateway sets it, and drops it from a client's call.
+    /// The `affinity` value that gives a call line priority. Only a gateway sets it, and strips it from client calls.
     pub const LINE: &str = "\0line";
 
     /// Whether the call is marked with [`Self::LINE`].

@@ -50,7 +50,7 @@ pub struct TaskOutput {
     pub labels: u32,
     /// The [`fingerprint`] of the sorted set of labels; empty where they have no names.
     pub labels_hash: String,
-    /// The words for pass and fail; empty if the model gives no verdict.
+    /// The labels for pass and fail; empty if the model gives no verdict.
     pub verdicts: Vec<String>,
     /// The kind of a classifier's scores: `exclusive`, `independent`, `raw` or `none`; empty if unknown.
     pub scores: String,

@@ -54,7 +54,7 @@ pub struct Label {
     pub score: Option<f64>,
 }
 
-/// A model's words for a good and for a bad part.
+/// A model's verdict labels for a good and for a bad part.
 #[derive(Clone, Copy, Debug)]
 pub struct VerdictWords<'a> {
     /// The word for a good part.
@@ -79,7 +79,7 @@ pub struct PredictionView<'a> {
     #[serde(default)]
     boxes: Vec<Item<'a>>,
     anomaly: Option<Item<'a>>,
-    /// A row has its score beside its verdict.
+    /// The score of a table row, which is at the same level as its verdict.
     score: Option<f64>,
     steps: Option<&'a RawValue>,
     image_check: Option<ImageCheck<'a>>,
@@ -139,8 +139,8 @@ impl Serialize for Prediction {
 }
 
 impl<'a> VerdictWords<'a> {
-    /// Returns the verdict words of a model version. The model list may be slightly stale, so this falls back to
-    /// another version's words before the defaults.
+    /// Returns the verdict labels of a model version. The model list may be slightly stale, so this falls back to
+    /// another version's labels before the defaults.
     #[must_use]
     pub fn of(models: &'a [ModelInfo], name: &str, version: ModelVersion) -> Self {
         let described = models.iter().filter(|model| model.name.as_str() == name).filter_map(|model| {

@@ -16,7 +16,7 @@ pub enum Verdict {
     Ok,
     /// A bad part.
     Nok,
-    /// Not failed, but truncated, marked as unsure by its route, or with a word that the model is not known to use.
+    /// The part did not fail, but the result is truncated, is marked as unsure by its route, or has an unknown label.
     Unsure,
     /// The inspection failed.
     Error,
