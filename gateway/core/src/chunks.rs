@@ -105,7 +105,7 @@ impl<'a> LargeRequest<'a> {
         self.deadline < self.latest && self.has_progress.load(Relaxed)
     }
 
-    /// As [`infer_watched`], in chunks where the call and its model allow that.
+    /// Like [`infer_watched`], but splits the call into chunks if the call and its model allow it.
     pub(crate) async fn infer(
         &self,
         dispatcher: &Dispatcher,
@@ -279,7 +279,7 @@ async fn plan(dispatcher: &Dispatcher, call: &InferCall) -> Result<Option<(Split
     };
     let tensor_bytes = model.engine.as_deref().and_then(lineside_wire::chunks::tensor_bytes).unwrap_or(0);
     let tensor_bytes = usize::try_from(tensor_bytes).unwrap_or(usize::MAX);
-    // Texts are parsed, kept for a second start, and written again. All else is sent as it came.
+    // Texts take three copies: parsed, kept for a restart, and re-encoded. Other inputs are forwarded unchanged.
     let parsed_bytes = if matches!(kind, Kind::Classify | Kind::Rerank) { call.payload.length() } else { 0 };
     let (room, whole) = (dispatcher.bodies.reserve(3 * parsed_bytes)?, call.clone());
     let split = move || Splitter::new(whole, kind, tensor_bytes).map(|splitter| (splitter, room));
@@ -318,7 +318,7 @@ fn engine<'a>(models: &'a [ModelInfo], call: &InferCall, version: ModelVersion) 
     models.iter().find(|model| model.name == call.params.model && model.version == version)?.engine.as_deref()
 }
 
-/// Returns the version beside which `version` is a canary, or to which it was rolled back.
+/// Returns the baseline version if `version` is a canary or was rolled back.
 fn stable_version(dispatcher: &Dispatcher, call: &InferCall, version: ModelVersion) -> Option<ModelVersion> {
     let models = dispatcher.cluster.models();
     let rollout = engine(&models, call, version)?.rollout.as_ref()?;

@@ -129,7 +129,7 @@ pub struct GatewayConfig {
     /// A client is identified by its API key or certificate, else by its address and its `X-Api-Key` or bearer token.
     /// Such names are unverified, so at most 16 per address get their own quota, and the rest share the address's.
     pub rate_per_second: u32,
-    /// What a fractional rate adds to `rate_per_second`. [`Self::client_rate`] is their sum.
+    /// The fraction that is added to `rate_per_second`. [`Self::client_rate`] is their sum.
     pub rate_fraction: f64,
     /// Requests that a client may send at once before it is limited to its rate.
     pub burst: u32,
@@ -138,11 +138,11 @@ pub struct GatewayConfig {
     pub bytes_per_second: u32,
     /// Inferences per second and model, of all clients together; 0 sets no limit.
     pub model_rate_per_second: u32,
-    /// What a fractional rate adds to `model_rate_per_second`. [`Self::model_rate`] is their sum.
+    /// The fraction that is added to `model_rate_per_second`. [`Self::model_rate`] is their sum.
     pub model_rate_fraction: f64,
     /// Whether the rate limits count for all gateways together.
     pub cluster_limits: bool,
-    /// Whether responses carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` beside `RateLimit`.
+    /// Whether responses carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` in addition to `RateLimit`.
     pub x_ratelimit: bool,
     /// Maximum attempts for one call, including the first.
     pub attempts_max: NonZeroU8,

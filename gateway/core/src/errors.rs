@@ -66,7 +66,7 @@ pub fn timed_out(text: &str) -> Fault {
     fault
 }
 
-/// The fault of a failed call, in the words that this gateway's clients expect. `models` are those of the cluster.
+/// Converts a call's error to the fault that this gateway's clients expect. `models` returns the cluster's models.
 pub(crate) fn call_fault(error: &CallError, models: impl FnOnce() -> Arc<[ModelInfo]>) -> Fault {
     if let CallError::UnknownVersion { model, version } = error {
         return unknown_version(&models(), model.as_str(), &version.to_string());

@@ -160,7 +160,7 @@ pub struct Inference<'a> {
     /// The state of an HTTP request, whose response reports the remaining quotas, and which is counted by its model.
     state: Option<&'a mut RequestState>,
     transit: Transit,
-    /// What the upload has added to the default timeout.
+    /// The time by which the upload has extended the default timeout.
     extension: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! One HTTP request on its way to a handler: headers, body, caller, timeout.
+//! The context that a handler gets with an HTTP request: headers, body, caller and timeout.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -117,8 +117,8 @@ impl<'a> RequestContext<'a> {
             .over_http(self.state))
     }
 
-    /// As [`Self::inference`], and frees the headers: they are slices of a read buffer, which a waiting request need not
-    /// hold.
+    /// Like [`Self::inference`], but also frees the headers. They are slices of a read buffer, which a waiting request
+    /// need not hold.
     ///
     /// # Errors
     /// As [`Self::inference`].

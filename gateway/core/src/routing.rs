@@ -1,12 +1,15 @@
 //! Routes: where the requests for a model go when the edge cannot serve them, or is unsure.
 //!
+//! The *edge* is the requested model on this cluster's own nodes. A *target* is an alternative that its route lists.
+//!
 //! ```text
 //! edge fails ─► fallback: which target next ─► attempt: call it, check its response ─► the caller, with a Source
-//! edge is stuck ─► the same, first or beside it
+//! edge is stuck ─► fallback, before or in parallel with the edge
 //! edge is unsure ─► escalation ──────────────────┘ now, or as a job
 //! ```
 //!
-//! The inference service drives this. A model without a route never gets here, so nothing of it can leave the cluster.
+//! The inference service drives this module. A model without a route bypasses it, so its requests never leave the
+//! cluster.
 
 mod attempt;
 mod backoff;

@@ -27,7 +27,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// How long a turn is kept after its last use: a conversation survives a night.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What a turn and an item cost beside their JSON, in ids, map entries and allocations.
+/// The memory overhead of a turn and of an item beyond their JSON: ids, map entries and allocations.
 const TURN_OVERHEAD_BYTES: usize = 512;
 const ITEM_OVERHEAD_BYTES: usize = 32;
 

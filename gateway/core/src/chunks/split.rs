@@ -47,7 +47,7 @@ pub(super) fn has_many_rows(call: &InferCall) -> bool {
         .all(|input| input.shape.first().is_some_and(|rows| *rows >= SPLIT_ROWS_MIN as u64))
 }
 
-/// What the rows of a request are.
+/// The kind of rows in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Tensors,

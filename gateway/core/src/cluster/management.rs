@@ -69,7 +69,7 @@ pub struct RollbackTrial {
     pub unusable: Option<String>,
     /// Which serving pipeline the version does not fit, and why.
     pub misfit: Option<String>,
-    /// The version's words for pass and fail, if they differ. Empty if it gives no verdict.
+    /// The version's labels for pass and fail, if they differ. Empty if it gives no verdict.
     pub verdicts: Option<Vec<String>>,
     /// The image region that the version was taught on.
     pub framing: Option<lineside_wire::teaching::Framing>,

@@ -99,7 +99,7 @@ pub struct Operation {
     pub is_public: bool,
     /// Whether the operation calls a node, which the response then names.
     pub works: bool,
-    /// Names of further parameters, beside those of the path.
+    /// The names of the parameters that are not in the path.
     pub parameters: &'static [&'static str],
     pub takes: &'static [Content],
     /// Whether the request body is optional.

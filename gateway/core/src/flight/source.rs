@@ -43,7 +43,7 @@ impl Source {
         Self { name: target.to_owned(), reason: Some(reason), is_unsure: false, job: None }
     }
 
-    /// As [`Self::of`], and unsure if the target's own gateway has marked its reply so.
+    /// Like [`Self::of`], but marks the source as unsure if the target's gateway marked its reply as unsure.
     pub(crate) fn of_reply(target: &str, reason: Reason, reply: &InferReply) -> Self {
         Self { is_unsure: reply.result.parameters.contains_key(UNSURE), ..Self::of(target, reason) }
     }

@@ -99,7 +99,7 @@ impl Aliases<'_> {
     /// # Errors
     /// An alias is invalid, or conflicts with another option.
     pub(super) fn apply(&self, options: &mut GenerationOptions) -> Result<(), Fault> {
-        // Front ends send llama.cpp's "no limit" beside the user's `max_tokens`.
+        // Front ends send llama.cpp's "no limit" together with the user's `max_tokens`.
         options.max_completion_tokens =
             self.n_predict.filter(|max| *max >= 0).or(options.max_completion_tokens);
         options.max_tokens = options.max_tokens.or(self.max_new_tokens);

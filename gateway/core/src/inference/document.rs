@@ -193,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    /// The members beside the messages of a chat with these tools and options, and its newer option.
+    /// Returns a chat document's fields other than `messages`, and the option in it that older nodes lack, if any.
     fn chat(tools: &str, options: &str, may_reason: bool) -> Result<(Value, Option<&'static str>), Fault> {
         let raw = |json| serde_json::from_str::<&RawValue>(json).unwrap();
         let options = GenerationOptions::parse(options.as_bytes()).unwrap();

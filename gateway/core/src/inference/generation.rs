@@ -185,7 +185,7 @@ impl Inference<'_> {
         self.language_model_among(models, name, version)
     }
 
-    /// As [`Self::language_model`], in a list that the protocol has already.
+    /// Like [`Self::language_model`], but searches a model list that the caller already has.
     ///
     /// # Errors
     /// Those of [`Self::language_model`].

@@ -21,7 +21,7 @@ use crate::{
 /// The length prefix of an element of a BYTES tensor.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// What the parts of one request have in common.
+/// The data shared by all parts that one request inspects.
 struct Request {
     model: ModelName,
     part: Option<String>,

@@ -229,7 +229,7 @@ pub(super) fn is_pinned(gateway: &Gateway, route: &Route, names_version: bool) -
     names_version && gateway.cluster.models().iter().any(|model| model.name == route.model)
 }
 
-/// Lets a node keep the call in its queue for half of the time that is left.
+/// Limits the call's time in a node's queue to half of its remaining time.
 fn limit_queue_time(call: &mut InferCall) {
     let half = call.deadline.saturating_duration_since(Instant::now()) / 2;
     let micros = Parameter::Integer(i64::try_from(half.as_micros()).unwrap_or(i64::MAX));

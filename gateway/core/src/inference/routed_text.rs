@@ -1,5 +1,6 @@
-//! Generations by a model that has a route: the edge and then its targets, each until its first token. After that the
-//! source never changes.
+//! Text generation for a model with a [route](crate::routing).
+//!
+//! Tries the edge and then each target, until one produces a token. After that the source never changes.
 
 use std::{pin::pin, sync::Arc};
 
@@ -37,7 +38,7 @@ pub(super) struct RoutedText<'a> {
 }
 
 impl RoutedText<'_> {
-    /// Starts a generation whose conversation has images, which no node reads.
+    /// Starts a generation whose conversation has images, which nodes do not support.
     pub(super) async fn start_with_images(self, call: TextCall) -> Result<Started, InferenceError> {
         self.route.count_request();
         let text_only = images::text_only(&self.route.model);
@@ -159,7 +160,7 @@ impl RoutedText<'_> {
     }
 }
 
-/// Starts a copy of a generation on the edge, and returns whether its first token has come in time.
+/// Starts a copy of a generation on the edge, and returns whether its first token arrived in time.
 async fn probe(gateway: Arc<Gateway>, call: TextCall, until: Instant) -> bool {
     let patience = until.saturating_duration_since(Instant::now());
     start_on_cluster(&gateway.dispatcher, TextCall { patience, ..call }).await.is_ok()

@@ -171,7 +171,7 @@ pub(super) const READ_ELSEWHERE: &[Field] = &[
     Field::honoured("reasoning_budget_tokens"),
 ];
 
-/// The members of vLLM's `structured_outputs` beside `json`, `json_object` and `choice`.
+/// The members of vLLM's `structured_outputs` other than `json`, `json_object` and `choice`.
 pub(super) const STRUCTURED_FIELDS: &[Field] = &[
     Field::rejected("regex", &[], SCHEMA),
     Field::rejected("grammar", &[], SCHEMA),

@@ -30,7 +30,8 @@ fn plain(schema: &mut Schema) {
         *about = about.replace('\n', " ").replace("[`", "`").replace("`]", "`");
     }
     let required = schema.get("required").cloned().unwrap_or_default();
-    let required = |name: &String| required.as_array().is_some_and(|all| all.iter().any(|one| one == name));
+    let required =
+        |name: &String| required.as_array().is_some_and(|all| all.iter().any(|field| field == name));
     let Some(Value::Object(properties)) = schema.get_mut("properties") else { return };
     let optional = properties.iter_mut().filter(|(name, _)| !required(name));
     for property in optional.filter_map(|(_, property)| property.as_object_mut()) {
@@ -38,7 +39,7 @@ fn plain(schema: &mut Schema) {
             property.remove("default");
         }
         if let Some(Value::Array(types)) = property.get_mut("type") {
-            types.retain(|one| one != "null");
+            types.retain(|name| name != "null");
             if let [only] = &types[..] {
                 let only = only.clone();
                 property.insert("type".to_owned(), only);

@@ -27,7 +27,7 @@ use crate::{
 /// Time to find out whether the link is down after a job's call has failed.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the attempts of one request have in common.
+/// The context shared by all attempts of one request.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt<'a> {
     pub(crate) routing: &'a Routing,

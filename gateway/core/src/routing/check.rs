@@ -39,7 +39,7 @@ pub(crate) fn check<'a>(
 ) -> BoxFuture<'a, Vec<TargetCheck>> {
     Box::pin(async move {
         let table = routing.table.load_full();
-        // One upstream's targets in turn, so that the check stays within its concurrency limit.
+        // Check an upstream's targets sequentially, so that the check stays within its concurrency limit.
         let names =
             table.upstreams.iter().map(|upstream| Some(upstream.config().name.as_str())).chain([None]);
         let checks = names.filter(|name| upstream.is_none() || *name == upstream).map(|name| {

@@ -22,7 +22,7 @@ use crate::{
 /// Marks a job as an escalation: `REASON TARGET DECISION`. Jobs never keep a client's header of this name.
 const ESCALATION: HeaderName = HeaderName::from_static("x-lineside-escalation");
 
-/// A target gets this much less than the request's deadline, or a tenth of it: the edge's prediction must still arrive.
+/// The time reserved for returning the edge's prediction if a target times out; at most a tenth of the remaining time.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
 /// Longest time that the edge's prediction waits for its job to be stored.

@@ -1,4 +1,4 @@
-//! Upstreams, their budgets and the routes, at the moment of a scrape.
+//! Metrics of upstreams, their budgets and routes, collected at scrape time.
 
 use std::{collections::BTreeMap, fmt};
 

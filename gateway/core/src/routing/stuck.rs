@@ -18,7 +18,7 @@ const STUCK_FOR: Duration = Duration::from_secs(5);
 /// Minimum timeout of a probe while no run time is known, so that a slow model can finish and be measured.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is known of the edge, for one request.
+/// The observations from which one request decides whether the edge is stuck.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Evidence {
     /// The longest that such a request is known to take.

@@ -1,8 +1,8 @@
 //! The gateway's Prometheus metrics.
 //!
 //! Every label has a bounded set of values: routes, statuses and results are closed sets, nodes are members, and a
-//! model is named only once the cluster has shown that it has it. Counting takes no lock but a shared one for a
-//! model's name.
+//! model becomes a label only once the cluster is known to have it. Counting takes only a read lock, to look up the
+//! model.
 
 mod attempts;
 mod cluster;
@@ -185,7 +185,7 @@ impl Metrics {
     /// Encodes all metrics as text, with the cluster's current state.
     ///
     /// `web` is the time until the HTTPS certificate expires: `None` without HTTPS, and zero before the first
-    /// certificate. `now` has the metrics of other services.
+    /// certificate. `scrape` is this scrape's registry, and already holds the metrics of other services.
     pub fn text(
         &self,
         (members, diagnostics): (MembersResult, Vec<ClusterDiagnostic>),
@@ -193,35 +193,35 @@ impl Metrics {
         (tries, panic): (Option<TryCounts>, Option<Panic>),
         (membership, trust): (Option<MembershipReport>, Option<TrustReport>),
         web: Option<Duration>,
-        mut now: Registry,
+        mut scrape: Registry,
     ) -> String {
         if let Some(left) = web {
             let help = "Time until the HTTPS certificate expires, or 0 without one";
             let left = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
-            now.register("lineside_web_certificate_expiry_seconds", help, ConstGauge::new(left));
+            scrape.register("lineside_web_certificate_expiry_seconds", help, ConstGauge::new(left));
         }
         if let Some(tries) = tries {
-            now.register_collector(Box::new(attempts::Snapshot(tries)));
+            scrape.register_collector(Box::new(attempts::Snapshot(tries)));
         }
         if let Some(Panic { is_on, leases }) = panic {
             let help =
                 "1 in panic mode: so many nodes are ejected that they were called in the last ten seconds";
-            now.register("lineside_panic_mode", help, ConstGauge::new(i64::from(is_on)));
+            scrape.register("lineside_panic_mode", help, ConstGauge::new(i64::from(is_on)));
             let help = "Calls to ejected nodes in panic mode";
-            now.register("lineside_panic_calls", help, ConstCounter::new(leases));
+            scrape.register("lineside_panic_calls", help, ConstCounter::new(leases));
         }
         if let Some(membership) = membership {
-            now.register_collector(Box::new(membership::Snapshot(membership)));
+            scrape.register_collector(Box::new(membership::Snapshot(membership)));
         }
         if let Some(trust) = trust {
-            now.register_collector(Box::new(trust::Snapshot(trust)));
+            scrape.register_collector(Box::new(trust::Snapshot(trust)));
         }
         let models_ready = models.iter().filter(|model| model.state == ModelState::Ready).count();
-        now.register_collector(Box::new(diagnostics::Snapshot { diagnostics, models_ready }));
-        now.register_collector(Box::new(cluster::Snapshot::new(members, models_ready)));
+        scrape.register_collector(Box::new(diagnostics::Snapshot { diagnostics, models_ready }));
+        scrape.register_collector(Box::new(cluster::Snapshot::new(members, models_ready)));
         let mut out = String::new();
         let written = text::encode_registry(&mut out, &self.registry)
-            .and_then(|()| text::encode_registry(&mut out, &now))
+            .and_then(|()| text::encode_registry(&mut out, &scrape))
             .and_then(|()| text::encode_eof(&mut out));
         written.expect("a string takes any text");
         out

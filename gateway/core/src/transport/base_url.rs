@@ -23,8 +23,8 @@ const HOST: &str = "x-forwarded-host";
 /// Longest prefix, and longest host, in bytes: a list of jobs repeats them thousands of times.
 const PART_BYTES_MAX: usize = 260;
 
-/// What precedes the gateway's own paths: nothing, `/prefix`, or `https://host/prefix`. It needs no escaping in JSON or in a
-/// header.
+/// The prefix of the gateway's own paths: empty, `/prefix`, or `https://host/prefix`. It needs no escaping in JSON or
+/// in a header.
 #[derive(Clone, Debug, Default)]
 pub struct BaseUrl(String);
 
@@ -71,7 +71,7 @@ impl BaseUrl {
 
     /// Returns a document of the gateway with its URLs under this base; `None` if that changes nothing.
     ///
-    /// It works on the text, because other gateways, also of earlier releases, write the documents of their jobs.
+    /// This edits the JSON text, because a job's document may come from another gateway, even of an earlier release.
     pub fn in_json(&self, json: &[u8]) -> Option<String> {
         if self.0.is_empty() {
             return None;

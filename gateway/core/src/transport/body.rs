@@ -309,7 +309,7 @@ pub(crate) async fn collect_observed(
             bytes.reserve(capacity.saturating_sub(bytes.len()));
         }
         bytes.extend_from_slice(&piece);
-        // So that the connection reads into the same buffer again, which is still in the cache.
+        // Dropping the piece lets the connection reuse its read buffer, which is still in the CPU cache.
         drop(piece);
         let more = match &mut observer {
             None => next(body, limits.after(upload)).await,
@@ -371,7 +371,7 @@ pub async fn next(body: &mut InBody, limits: BodyLimits) -> Result<Option<Bytes>
     }
 }
 
-/// Rejects a body whose next piece came neither by `idle` nor by its deadline.
+/// Rejects a body whose next piece missed the `idle` deadline or the body's own.
 fn too_slow(limits: BodyLimits, idle: Instant) -> Rejection {
     if limits.is_named && limits.deadline <= idle {
         let text = "the request timed out before its body was complete";

@@ -1,6 +1,6 @@
 //! Writes a request's flight record into its response, if the caller requests it.
 //!
-//! It is a header, so that every form of response can carry it, errors too.
+//! The record is a header, so that every form of response can carry it, errors too.
 
 use std::time::Duration;
 

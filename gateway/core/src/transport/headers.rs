@@ -177,7 +177,7 @@ pub fn valid_traceparent(text: &str) -> Option<String> {
 /// Checks a part number.
 ///
 /// # Errors
-/// It is empty or too long, or has a control character.
+/// The part number is empty or too long, or has a control character.
 pub fn part_number(text: &str) -> Result<String, Fault> {
     if (1..=PART_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
         Ok(text.to_owned())

@@ -42,12 +42,13 @@ impl Caller {
 
     fn redact_member(&self, member: &mut MemberState) {
         member.models.retain(|model| self.sees_model(model.name.as_str()));
-        member
-            .diagnostics
-            .retain(|one| one.model.as_ref().is_none_or(|model| self.sees_model(model.as_str())));
+        member.diagnostics.retain(|diagnostic| {
+            diagnostic.model.as_ref().is_none_or(|model| self.sees_model(model.as_str()))
+        });
         // Free text that is not marked with a model can name any: a file that does not load, a broker's target.
-        let unmarked = member.diagnostics.iter_mut().filter(|one| one.model.is_none());
-        for message in unmarked.map(|one| &mut one.message).chain(member.problems.values_mut()) {
+        let unmarked = member.diagnostics.iter_mut().filter(|diagnostic| diagnostic.model.is_none());
+        for message in unmarked.map(|diagnostic| &mut diagnostic.message).chain(member.problems.values_mut())
+        {
             REDACTED.clone_into(message);
         }
         if let Some(shared) = member.shared.as_deref_mut() {

@@ -51,7 +51,7 @@ pub(super) struct Charge {
     pub(super) paid: Duration,
 }
 
-/// Unverified clients that one machine can invent, so that only some of them get their own bucket.
+/// A set of unverified identities that one machine can forge. Only a limited number of them get their own bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Group {
     /// The names at an address.
@@ -90,8 +90,7 @@ struct State {
     cluster_full_at: Nanos,
     /// For an unverified client that counts in its [`Group`]s, its address.
     address: Option<u128>,
-    /// Whether a wait was reported to the client. Its next request is checked without the usage reports that came
-    /// since.
+    /// Whether a wait was reported to the client. If so, its next request ignores usage reports received since.
     is_promised: bool,
     /// Whether that wait was for one token, because the cost was unknown. The next request then needs no more.
     is_next_waived: bool,
