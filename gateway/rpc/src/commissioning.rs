@@ -1,6 +1,6 @@
 //! Commissioning: an engineer's methods and routes for stations, cameras and teaching.
 //!
-//! All but a record's heat map need the right `stations.manage`. The member does the work, behind [`Commissioning`].
+//! All except a record's heat map require `stations.manage`. The member implements them through [`Commissioning`].
 
 mod routes;
 

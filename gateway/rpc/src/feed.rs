@@ -330,8 +330,8 @@ impl Snapshot {
         } else {
             let models: Vec<_> = self.models.iter().filter(|model| sees(model)).collect();
             let mut activity = self.activity.clone();
-            activity.models.retain(|one| caller.sees_model(one.name.as_str()));
-            activity.parts.retain(|one| caller.sees_model(one.model.as_str()));
+            activity.models.retain(|model| caller.sees_model(model.name.as_str()));
+            activity.parts.retain(|row| caller.sees_model(row.model.as_str()));
             (
                 Section::new(&models).if_changed(&mut sent.models),
                 Section::new(&activity).if_changed(&mut sent.activity),

@@ -1,6 +1,6 @@
-//! Adds to the derived schemas the keywords that released gateways sent, for programs that read the document by them.
+//! Extends the derived schemas with the keywords that earlier releases sent, since clients may rely on them.
 //!
-//! They allow and forbid nothing further: a scalar refers to a named schema, and a reference repeats its target's type.
+//! The keywords add no constraints: a scalar refers to a named schema, and a reference repeats its target's type.
 
 use serde_json::{Map, Value, json};
 
@@ -39,7 +39,7 @@ fn complete_children(parent: &mut Value, targets: &Map<String, Value>) {
             }
             ("items" | "additionalProperties", child @ Value::Object(_)) => complete_child(child, targets),
             ("oneOf", Value::Array(variants)) => {
-                variants.iter_mut().for_each(|one| complete_children(one, targets));
+                variants.iter_mut().for_each(|variant| complete_children(variant, targets));
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! What the web UI needs, beside the members and the upstreams, to draw the path of requests.
+//! The data for the web UI's diagram of the request path, other than members and upstreams.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use lineside_gateway_core::{cluster::GatewayLoad, gateway::Gateway};
 use lineside_wire::NodeId;
 use serde::Serialize;
 
-/// The loads of all gateways, and this one's links, policy and limits. A limit of 0 is off.
+/// The load of every gateway, and the local gateway's links, policy and limits. A limit of 0 is disabled.
 #[derive(Serialize)]
 pub(super) struct RequestPath {
     gateways: BTreeMap<NodeId, GatewayLoad>,

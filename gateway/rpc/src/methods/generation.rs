@@ -82,7 +82,7 @@ pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, Text
     Ok((Extra::read(params)?, options, text))
 }
 
-/// The params of `generate_text`, beside [`GenerationOptions`] and [`Extra`].
+/// The params of `generate_text`, in addition to [`GenerationOptions`] and [`Extra`].
 #[derive(Deserialize)]
 pub struct TextParams<'a> {
     #[serde(default, borrow)]

@@ -8,7 +8,7 @@ use lineside_gateway_core::{
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
-/// Rejects an API key that is limited to some models: a check runs those of all routes.
+/// Rejects an API key that is limited to some models: a check runs the models of all routes.
 pub(super) fn may_check(caller: &Caller) -> Result<(), Fault> {
     if caller.is_scoped() {
         let text = "upstreams.check runs the models of all routes, and this API key is limited to some models: \
