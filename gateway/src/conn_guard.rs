@@ -484,7 +484,7 @@ impl AsyncWrite for WatchedStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_replacement(cx))?;
-        // Under TLS, what was written may wait here for the client.
+        // TLS buffers writes, so a flush can block on the client too.
         let outcome = Pin::new(&mut self.stream).poll_flush(cx);
         // The keep-alive timeout starts at the end of a download.
         if outcome.is_ready() && self.download_until.take().is_some() {

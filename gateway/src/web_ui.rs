@@ -205,7 +205,7 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
 /// file weakens its tag.
 fn matches_etag(known: &HeaderValue, tag: &HeaderValue) -> bool {
     let known = known.to_str().unwrap_or_default().split(',');
-    known.map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag)
+    known.map(|etag| etag.trim().trim_start_matches("W/")).any(|etag| etag == tag)
 }
 
 /// Returns preload links for the initial modules, which a browser would otherwise discover one by one.

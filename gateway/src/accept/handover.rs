@@ -94,7 +94,8 @@ impl Handover {
         // The other half is for the remaining steps, and for the clients of this machine's own addresses.
         self.early.finish(drain_max / 2).await;
         if is_local(ip) {
-            self.holds.get_or_init(|| listeners.iter().filter_map(|one| try_hold(ip, one)).collect());
+            self.holds
+                .get_or_init(|| listeners.iter().filter_map(|listener| try_hold(ip, listener)).collect());
             // A connection that is closed before its first request arrives would lose it.
             sleep(FIRST_BYTE_GRACE).await;
         }

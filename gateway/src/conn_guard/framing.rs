@@ -59,7 +59,7 @@ fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Reject
     if head.headers.contains_key(header::CONTENT_LENGTH) {
         return Err(both_lengths());
     }
-    // hyper drops a Content-Length beside a Transfer-Encoding, so only the raw head still has it.
+    // hyper drops Content-Length if Transfer-Encoding is present, so only the raw head still has it.
     guard.raw_head(|raw| {
         let end = raw.windows(4).position(|end| end == b"\r\n\r\n");
         let raw = end.map_or(&[][..], |end| &raw[..end]);

@@ -1,6 +1,6 @@
 //! The API documentation page: a single file without external resources.
 //!
-//! It lists the operations without JavaScript. With JavaScript, it loads `/openapi.json` and can send requests.
+//! The page lists the operations without JavaScript. With JavaScript, it loads `/openapi.json` and can send requests.
 
 use lineside_gateway_core::endpoints::{Operation, operations};
 

@@ -199,7 +199,7 @@ impl TestGateway {
         let headers = [("X-Api-Key", unscoped.as_str()), ("X-Request-Id", FOREIGN_REQUEST)];
         let judged = caller.post_with(&format!("/v2/models/{FOREIGN}/predict"), &headers, IMAGE).await;
         assert_eq!(judged.status, 200, "{}", judged.text());
-        // Its error lists the language models, and its record has no model.
+        // This request's error lists the language models, and its record has no model.
         let rejected = caller.post_with("/v1/completions", &headers[..1], r#"{"prompt":"?"}"#).await;
         assert!(rejected.text().contains(HIDDEN), "{}", rejected.text());
         let job = json!({"model": FOREIGN, "input": {}}).to_string();

@@ -1,4 +1,4 @@
-//! Files and batches, in the forms of their clients.
+//! Schemas of files and batches, in the formats of OpenAI and Replicate.
 
 use serde_json::{Value, json};
 

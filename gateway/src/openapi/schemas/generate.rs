@@ -1,4 +1,4 @@
-//! Inputs and outputs as fields.
+//! Schemas of the `generate` endpoints, whose inputs and outputs are JSON fields.
 
 use serde_json::{Value, json};
 

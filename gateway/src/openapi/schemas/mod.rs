@@ -1,7 +1,7 @@
-//! What goes in and comes out, as JSON Schema 2020-12.
+//! Request and response schemas, in JSON Schema 2020-12.
 //!
-//! Schemas follow from the types that are sent. What has no such type is written by hand, one file for each topic: requests
-//! that are read field by field, and JSON that nodes or other members write.
+//! Schemas are derived from the serialised types. The rest are written by hand, one file per topic: requests that are
+//! parsed field by field, and JSON that nodes or other members produce.
 
 mod batches;
 mod generate;
@@ -96,27 +96,27 @@ pub(super) fn schemas() -> Map<String, Value> {
     all
 }
 
-/// Another schema, by its name.
+/// Returns a reference to the schema `name`.
 pub(super) fn named(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// A list of another schema.
+/// Returns the schema of an array of a named schema.
 fn list_of(name: &str) -> Value {
     json!({"type": "array", "items": named(name)})
 }
 
-/// A text, with words about it.
+/// Returns a string schema with a description.
 fn text(about: &str) -> Value {
     json!({"type": "string", "description": about})
 }
 
-/// A whole number that is not negative, with words about it.
+/// Returns a non-negative integer schema with a description.
 fn count(about: &str) -> Value {
     json!({"type": "integer", "minimum": 0, "description": about})
 }
 
-/// A boolean, with words about it.
+/// Returns a boolean schema with a description.
 fn flag(about: &str) -> Value {
     json!({"type": "boolean", "description": about})
 }

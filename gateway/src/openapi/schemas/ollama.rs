@@ -1,4 +1,4 @@
-//! What Ollama's clients send.
+//! Schemas of Ollama's requests.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The repository: what is in it, and changes of what is served.
+//! Schemas for listing the repository and changing which models are served.
 
 use serde_json::{Value, json};
 

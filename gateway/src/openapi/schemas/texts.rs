@@ -1,4 +1,4 @@
-//! OpenAI's requests for texts.
+//! Schemas of OpenAI's chat and completion requests.
 
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ fn flag(about: &str) -> Value {
     json!({"type": "boolean", "description": about})
 }
 
-/// What both have. Where something is left out, it is as the model's files say.
+/// Returns the options shared by chat and completion requests. Omitted ones default to the model's settings.
 fn options() -> Value {
     let number = |about: &str| json!({"type": "number", "description": about});
     json!({

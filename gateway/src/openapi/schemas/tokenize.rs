@@ -1,4 +1,4 @@
-//! Tokenizing, as llama.cpp and vLLM have it.
+//! Schemas of the tokenizer endpoints of llama.cpp and vLLM.
 
 use serde_json::{Value, json};
 
