@@ -3,33 +3,33 @@
 CREATE TABLE jobs (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     number INTEGER NOT NULL UNIQUE,
-    owner BLOB NOT NULL, -- the id of the API key, or that in the certificate; empty: neither
+    owner BLOB NOT NULL, -- the API key id or the node id of the certificate; empty if unauthenticated
     model TEXT NOT NULL,
-    version TEXT, -- as the request names it
+    version TEXT, -- the requested model version
     status TEXT NOT NULL, -- delayed, held, waiting, running, succeeded, failed, canceled
-    rank INTEGER NOT NULL, -- of the priority: the lowest goes first
+    rank INTEGER NOT NULL, -- the sort key of the priority; the lowest runs first
     created_at INTEGER NOT NULL,
     scheduled_at INTEGER,
     cancel_at INTEGER,
     started_at INTEGER,
     ended_at INTEGER,
     expires_at INTEGER,
-    lease_until INTEGER, -- of the try that runs
+    lease_until INTEGER, -- when the lease of the running attempt expires
     attempt INTEGER NOT NULL DEFAULT 0,
-    attempts_before INTEGER NOT NULL DEFAULT 0, -- those before a person had it run again
-    attempts TEXT NOT NULL DEFAULT '[]', -- what came of those that failed
+    attempts_before INTEGER NOT NULL DEFAULT 0, -- the number of attempts before the last manual retry
+    attempts TEXT NOT NULL DEFAULT '[]', -- the failed attempts, as JSON
     idempotency_key TEXT,
-    fingerprint BLOB, -- SHA-256 of the request, where it has a key
-    batch INTEGER, -- the number of the document of the one that it is part of
-    custom_id TEXT, -- its name there
-    webhook TEXT, -- who is told of it
+    fingerprint BLOB, -- SHA-256 of the request, if it has an idempotency key
+    batch INTEGER, -- the document number of the batch
+    custom_id TEXT, -- the caller-assigned id within the batch
+    webhook TEXT, -- the destination of notifications
     webhook_at_start INTEGER NOT NULL DEFAULT 0,
     webhook_at_end INTEGER NOT NULL DEFAULT 0,
-    change INTEGER NOT NULL DEFAULT 0, -- grows with every change of any job
-    broker TEXT, -- which carries what is told; none: HTTP
-    copy TEXT, -- how far the engine knows it: put, open, ask, take, again, end, done; none: not at all
-    copies INTEGER NOT NULL DEFAULT 0, -- servers of the engine that have it
-    known_as TEXT -- its id, where another member took it and this one has taken it over
+    change INTEGER NOT NULL DEFAULT 0, -- the sequence number of the latest change, shared by all jobs
+    broker TEXT, -- the broker that delivers notifications; NULL for HTTP
+    copy TEXT, -- the replication state: put, open, ask, take, again, end, done; NULL if not replicated
+    copies INTEGER NOT NULL DEFAULT 0, -- the number of servers that hold a replica
+    known_as TEXT -- the original id, if the job was taken over from another member
 ) STRICT;
 
 CREATE INDEX jobs_by_turn ON jobs (model, rank, seq) WHERE status = 'waiting';
@@ -45,7 +45,7 @@ CREATE INDEX jobs_by_copy ON jobs (copy, number) WHERE copy IS NOT NULL;
 CREATE UNIQUE INDEX jobs_by_name ON jobs (known_as) WHERE known_as IS NOT NULL;
 CREATE UNIQUE INDEX jobs_by_key ON jobs (owner, idempotency_key) WHERE idempotency_key IS NOT NULL;
 
--- What callers keep beside their jobs: files and batches. `head` is JSON.
+-- Files and batches, which callers store alongside their jobs. `head` is JSON.
 CREATE TABLE documents (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     number INTEGER NOT NULL UNIQUE,
@@ -61,20 +61,20 @@ CREATE TABLE documents (
 
 CREATE INDEX documents_by_expiry ON documents (expires_at);
 
--- What is to be told to webhooks and by brokers, until they have taken it.
+-- Notifications for webhooks and brokers, kept until they are acknowledged.
 CREATE TABLE notices (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
     seq INTEGER NOT NULL,
     is_end INTEGER NOT NULL,
     due_at INTEGER NOT NULL,
     attempts INTEGER NOT NULL DEFAULT 0,
-    broker TEXT -- that of the job: what waits for a broker that is gone slows nobody else
+    broker TEXT -- copied from the job, so that the backlog of an unreachable broker delays no others
 ) STRICT;
 
 CREATE INDEX notices_by_time ON notices (broker, due_at);
 CREATE INDEX notices_by_job ON notices (seq);
 
--- What jobs send and get. `file` names a body that is too long for a row. Bodies come last: to sum up the bytes, nobody reads
--- them.
+-- Requests and responses. `file` names a body that is too long for a row. Bodies come last, so that summing
+-- `bytes` does not read them.
 CREATE TABLE requests (seq INTEGER PRIMARY KEY, bytes INTEGER NOT NULL, file TEXT, head TEXT NOT NULL, body BLOB) STRICT;
 CREATE TABLE answers (seq INTEGER PRIMARY KEY, bytes INTEGER NOT NULL, file TEXT, head TEXT NOT NULL, body BLOB) STRICT;
