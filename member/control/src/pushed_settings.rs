@@ -237,7 +237,11 @@ impl SettingsRpc {
 /// Returns the changes that the settings in `text` would make on this member, or why they are invalid.
 fn compare(source: &ConfigSource, started: &Settings, has_gateway: bool, text: &str) -> SettingsResult {
     let reject = |invalid: InvalidConfig| SettingsResult {
-        mistakes: invalid.mistakes.iter().map(|one| format!("{}: {}", one.what(), one.why())).collect(),
+        mistakes: invalid
+            .mistakes
+            .iter()
+            .map(|mistake| format!("{}: {}", mistake.what(), mistake.why()))
+            .collect(),
         ..SettingsResult::default()
     };
     let new = match source.settings_with(text.as_bytes()).and_then(|new| new.check(has_gateway).map(|()| new))

@@ -104,7 +104,7 @@ impl AddressWatch {
             let interfaces = self.sockets.interfaces();
             self.test_addresses(&interfaces, &mut tested).await;
             let offered = self.own.choice.update(&interfaces, &self.peer_counts(&interfaces));
-            // Without any network there is nothing better to announce than before.
+            // Without a network, keep the previous announcement.
             if !offered.is_empty() {
                 self.announce(&offered);
             }
@@ -113,7 +113,7 @@ impl AddressWatch {
         }
     }
 
-    /// Dials addresses that would be better than those in use. A connection there counts in the choices of both ends.
+    /// Dials addresses that would be better than those in use. A connection affects both ends' address selection.
     async fn test_addresses(
         &self,
         interfaces: &[Interface],

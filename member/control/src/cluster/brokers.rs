@@ -20,7 +20,7 @@ pub fn first_problem(brokers: &[BrokerStatus]) -> Option<String> {
 /// Names the first of the `configured` brokers that has neither a connection nor a problem yet.
 pub fn connecting(configured: &[BrokerConfig], brokers: &[BrokerStatus]) -> Option<Diagnostic> {
     let is_decided = |name: &str| {
-        brokers.iter().any(|one| one.name == name && (one.is_connected || one.problem.is_some()))
+        brokers.iter().any(|broker| broker.name == name && (broker.is_connected || broker.problem.is_some()))
     };
     let broker = configured.iter().find(|broker| !is_decided(&broker.name))?;
     let message = format!("it is still connecting to {}", broker.name);

@@ -207,7 +207,7 @@ impl ClusterState {
         Arc::clone(&self.snapshot.load().roster)
     }
 
-    /// Returns the cluster's models. Those of a member that has not returned since this one's start are unavailable.
+    /// Returns the cluster's models. A peer's models are unavailable if it has not rejoined since this member started.
     pub fn models(&self) -> Arc<[ModelInfo]> {
         Arc::clone(&self.snapshot.load().models)
     }

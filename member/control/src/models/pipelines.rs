@@ -12,7 +12,8 @@ use lineside_wire::{
     SharedPipeline, UsedModel, VersionState,
 };
 
-/// The dependencies of local pipelines. They are read before loading, because a pipeline loads only beside its models.
+/// The dependencies of local pipelines. They are read before loading, because a pipeline loads only on a node with its
+/// models.
 #[derive(Default)]
 pub(super) struct LocalPipelines {
     /// A cache by replica, since replicas are immutable. `None` for a replica that is not a pipeline.

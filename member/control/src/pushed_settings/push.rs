@@ -142,14 +142,15 @@ impl<'a> SettingsPush<'a> {
             self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await?;
         // An earlier release rejects newer settings as invalid, so replace its misleading error.
         let is_unknown = |key: &&str| {
-            let words = format!("unknown key stations.{key}");
+            let needle = format!("unknown key stations.{key}");
             let ends = |rest: &str| rest.starts_with([':', ' ']);
             result
                 .mistakes
                 .iter()
-                .any(|mistake| mistake.split_once(&words).is_some_and(|(_, rest)| ends(rest)))
+                .any(|mistake| mistake.split_once(&needle).is_some_and(|(_, rest)| ends(rest)))
         };
-        let is_recipe_error = |mistake: &String| EARLIER_RECIPES.iter().any(|words| mistake.contains(*words));
+        let is_recipe_error =
+            |mistake: &String| EARLIER_RECIPES.iter().any(|needle| mistake.contains(*needle));
         let recipes = result.mistakes.iter().any(is_recipe_error).then_some("recipes");
         if let Some(key) = NEW_STATION_KEYS.into_iter().find(is_unknown).or(recipes) {
             result.mistakes =

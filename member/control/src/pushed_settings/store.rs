@@ -481,7 +481,7 @@ impl SettingsStore {
         }
         let is_outdated = |revision: &&SettingsRevision| match trust.verify_revision(revision) {
             Ok(signer) => signer.generation < trust.issuing(),
-            // It was verified when it entered the log, and the rotation has finished since.
+            // The revision was verified when it entered the log, and the rotation has finished since.
             Err(InvalidRevision::UnknownAuthority) => true,
             Err(InvalidRevision::Revoked | InvalidRevision::NotSigned) => false,
         };

@@ -1,4 +1,4 @@
-//! Which of a machine's addresses a member announces, and in which order it offers the others. Pure.
+//! Selects the address that a member announces, and orders its alternatives. Pure.
 
 use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
