@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::guest::Guest;
 
-/// Relative to the data directory. Exists from a restore until the original is revoked.
+/// The record of the original, in the data directory. Exists from a restore until the original is revoked.
 const FILE: &str = "state/original.json";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -111,8 +111,8 @@ impl Original {
         Sighting::Listed(rows.filter(|row| is_original(row.node, &row.name)).map(|row| row.address).collect())
     }
 
-    /// Repeats the check when a copy with a held CA sees its first surviving peer, because the copy may have started
-    /// offline. Returns only if the original is running.
+    /// Repeats the check when a copy whose restored CA has not yet resumed sees its first surviving peer, because the
+    /// copy may have started offline. Returns only if the original is running.
     pub(crate) async fn guard(
         mut self,
         ca: CaHandle,

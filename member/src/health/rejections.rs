@@ -207,7 +207,7 @@ impl RouteHistory {
         let mut recent = self.recent();
         while let Some((at, oldest)) = self.window.front().copied() {
             let rest = recent.minus(oldest);
-            // A slow line needs older samples to be judged at all; a success after a long pause needs none.
+            // A slow line needs older samples to reach the minimum count; a success after a long pause needs none.
             let is_enough = REJECTIONS_MIN <= rest.total() || (rest.rejected == 0 && rest.succeeded > 0);
             if now - at < WINDOW || !is_enough {
                 break;
