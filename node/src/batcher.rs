@@ -215,7 +215,7 @@ impl<J> Batcher<J> {
             .batch_led_by(leader, now)
             .or_else(|| self.overdue_batch(now))
             .or_else(|| self.full_batch(now))
-            // A request that waits for its batch to fill holds up no inspection, even when it is its turn.
+            // A request that waits for its batch to fill never delays an inspection, even if it is next.
             .or_else(|| self.by_level.get(&LINE_LEVEL)?.first().map(|(_, id)| vec![*id]));
         match (batch, self.by_delay_end.first()) {
             (Some(ids), _) => {

@@ -117,8 +117,8 @@ impl Slot {
         if state.stopped || state.running.is_empty() {
             return None;
         }
-        let waits = state.running.iter().filter(|one| !one.cancelled.is_set());
-        if let Some(last) = waits.map(|one| one.deadline).max().filter(|last| now < *last) {
+        let live = state.running.iter().filter(|call| !call.cancelled.is_set());
+        if let Some(last) = live.map(|call| call.deadline).max().filter(|last| now < *last) {
             return Some(last);
         }
         state.stopped = true;

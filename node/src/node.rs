@@ -262,9 +262,9 @@ impl Node {
     }
 
     /// Applies the other nodes' current reports of isolated models, keyed by the hash of the model's files.
-    pub fn isolated_elsewhere(&self, words: &[(String, lineside_wire::Isolation)]) {
+    pub fn isolated_elsewhere(&self, reports: &[(String, lineside_wire::Isolation)]) {
         if let Some(isolation) = &self.service.node_state.isolation {
-            isolation.apply_reports(words);
+            isolation.apply_reports(reports);
         }
     }
 
@@ -283,8 +283,8 @@ impl Node {
 
     /// Applies the other nodes' current rollout reports. For each model, `lacking` names the nodes that have yet to
     /// load its version in [`Self::rollouts`].
-    pub fn rollouts_elsewhere(&self, words: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
-        self.service.node_state.rollouts.apply_reports(words, lacking);
+    pub fn rollouts_elsewhere(&self, reports: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
+        self.service.node_state.rollouts.apply_reports(reports, lacking);
     }
 
     /// Sets the models that the cluster adds to the repository. The loader treats them like local files.

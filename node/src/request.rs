@@ -1,4 +1,4 @@
-//! A request in the queue of a model, and what the batcher needs to know of it.
+//! A request in a model's queue, with its metadata for the batcher.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ pub(crate) struct QueuedRequest {
     pub(crate) permit: Permit,
 }
 
-/// What a worker needs of a pipeline's request besides its tensors.
+/// The parameters of a pipeline request, other than its tensors.
 pub(crate) struct PipelineParams {
     pub(crate) params: InferParams,
     /// Whether an earlier attempt failed. Retries are not routed to canaries.

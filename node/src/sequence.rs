@@ -136,9 +136,9 @@ impl Sequences {
         let mut states: Vec<StateTensor> = Vec::with_capacity(sequence.states.len());
         for state in &sequence.states {
             let kind = StateTensor::new(state, signature)?;
-            let is_twice =
+            let is_duplicate =
                 |other: &StateTensor| other.input.name == kind.input.name || other.output == kind.output;
-            if states.iter().any(is_twice) {
+            if states.iter().any(is_duplicate) {
                 let reason = format!("{:?} and {:?}: one of them is listed twice", state.input, state.output);
                 return Err(SettingError::new("sequence.states", reason));
             }
@@ -185,8 +185,8 @@ impl Sequences {
         let supplied = given.iter().position(|tensor| tensor.name == STATE).map(|at| given.remove(at));
         let supplied = supplied.map(|tensor| self.opened(&params.model, &tensor)).transpose()?;
         let id = context.session.as_deref().filter(|id| !id.is_empty());
-        let is_callers = id.is_none() && !end;
-        let wants_state = flag(params, STATE)?.unwrap_or(supplied.is_some() && is_callers);
+        let caller_holds = id.is_none() && !end;
+        let wants_state = flag(params, STATE)?.unwrap_or(supplied.is_some() && caller_holds);
         let model = &params.model;
         match (id, &supplied) {
             (Some(id), _) if id.len() > ID_BYTES_MAX => {
@@ -201,7 +201,7 @@ impl Sequences {
                      name out and keep the state yourself"
                 )));
             }
-            (None, None) if !start || (is_callers && !wants_state) => {
+            (None, None) if !start || (caller_holds && !wants_state) => {
                 return Err(invalid(format!(
                     "{model} has a state between requests: name the sequence (sequence_id) and begin it with {START}; \
                      or keep the state yourself: send {START} and {STATE}: true, and bring the output {STATE} back \
@@ -212,8 +212,8 @@ impl Sequences {
         }
         if let Some(id) = id {
             let mut kept = self.kept();
-            let waits = kept.sequences.get_mut(id).filter(|one| !one.is_idle(self.idle_max, now));
-            waits.into_iter().for_each(|one| one.used = now);
+            let live = kept.sequences.get_mut(id).filter(|entry| !entry.is_idle(self.idle_max, now));
+            live.into_iter().for_each(|entry| entry.used = now);
         }
         Ok(Step { id: id.map(Arc::from), start, end, supplied, wants_state })
     }
@@ -238,17 +238,17 @@ impl Sequences {
                     kept.forget_idle(self.idle_max, now);
                 }
                 match kept.sequences.get_mut(id) {
-                    Some(one) if one.runs => return Err(still_runs(id)),
-                    Some(one) if step.start || !one.is_idle(self.idle_max, now) => {
-                        (one.runs, one.used) = (true, now);
-                        let known = one.states.clone().filter(|_| !step.start);
+                    Some(entry) if entry.runs => return Err(still_runs(id)),
+                    Some(entry) if step.start || !entry.is_idle(self.idle_max, now) => {
+                        (entry.runs, entry.used) = (true, now);
+                        let known = entry.states.clone().filter(|_| !step.start);
                         known.unwrap_or_else(first)
                     }
                     Some(_) | None if !step.start => return Err(self.lost(id)),
                     Some(_) | None => {
                         self.make_room(&mut kept, now)?;
-                        let one = KeptSequence { states: None, bytes: 0, used: now, runs: true };
-                        kept.sequences.insert(Arc::clone(id), one);
+                        let entry = KeptSequence { states: None, bytes: 0, used: now, runs: true };
+                        kept.sequences.insert(Arc::clone(id), entry);
                         first()
                     }
                 }
@@ -266,7 +266,7 @@ impl Sequences {
             return (!kept.sequences.is_empty()).then(|| swept_at + SWEEP_INTERVAL_MIN);
         }
         kept.forget_idle(self.idle_max, now);
-        let first = kept.sequences.values().map(|one| one.used).min()?;
+        let first = kept.sequences.values().map(|entry| entry.used).min()?;
         // A sequence whose run outlasts the idle timeout is polled at the sweep interval.
         let due = first.checked_add(self.idle_max).unwrap_or(now + FALLBACK_SWEEP_INTERVAL);
         Some(due.max(now) + SWEEP_INTERVAL_MIN)
@@ -287,8 +287,8 @@ impl Sequences {
         if !is_full(kept) {
             return Ok(());
         }
-        let idle = kept.sequences.values().filter(|one| !one.runs);
-        let longest = idle.map(|one| now.saturating_duration_since(one.used)).max().unwrap_or_default();
+        let idle = kept.sequences.values().filter(|entry| !entry.runs);
+        let longest = idle.map(|entry| now.saturating_duration_since(entry.used)).max().unwrap_or_default();
         let wait = self.idle_max.saturating_sub(longest).as_millis();
         let wait = u64::try_from(wait).unwrap_or(u64::MAX).max(1);
         let text = if kept.sequences.len() < self.max {
@@ -346,9 +346,9 @@ impl KeptSequences {
     fn forget_idle(&mut self, idle_max: Duration, now: Instant) {
         self.swept_at = Some(now);
         let bytes = &mut self.bytes;
-        self.sequences.retain(|_, one| {
-            let stays = !one.is_idle(idle_max, now);
-            *bytes -= if stays { 0 } else { one.bytes };
+        self.sequences.retain(|_, entry| {
+            let stays = !entry.is_idle(idle_max, now);
+            *bytes -= if stays { 0 } else { entry.bytes };
             stays
         });
     }

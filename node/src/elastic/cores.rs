@@ -98,7 +98,9 @@ impl Cores {
 }
 
 impl CorePermit<'_> {
-    /// Pauses while inspections need these cores, unless `is_awaited`. Returns the pause.
+    /// Pauses while inspections need these cores, and returns the duration of the pause.
+    ///
+    /// The pause ends early if `is_awaited` reports that an inspection is waiting for this run to finish.
     pub(super) fn give_way(&self, is_awaited: impl Fn() -> bool) -> Duration {
         let (cores, count) = (self.cores, self.count);
         cores.busy.fetch_sub(count, Ordering::AcqRel);

@@ -1,4 +1,4 @@
-//! Which models run in a process of their own, why, and until when. Pure.
+//! Decides which models run in a separate process, why, and until when. Pure.
 //!
 //! | Evidence against a model | Verdict |
 //! |---|---|

@@ -33,7 +33,7 @@ pub(super) struct Pipelines {
     unbound: BTreeMap<VersionId, Unbound>,
     /// The steps' models of the pipeline that is being loaded: none is evicted for another.
     reserved: BTreeSet<ModelName>,
-    /// The versions that steps pin. They serve beside those that the settings of their model choose.
+    /// The versions that steps pin. They are served in addition to those that their model's settings select.
     pins: BTreeMap<ModelName, Vec<ModelVersion>>,
 }
 

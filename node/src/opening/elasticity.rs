@@ -13,7 +13,7 @@ use crate::elastic::{Elasticity, LONG_RUN};
 /// not known. Whether a run uses it depends on earlier run times.
 const UNMEASURED_BYTES_MIN: u64 = 1 << 20;
 
-/// What is known of a version once its sessions are open.
+/// The properties of a version whose sessions are open.
 pub(super) struct OpenedVersion<'a> {
     pub(super) settings: &'a Settings,
     pub(super) scanned: &'a ScannedModel,

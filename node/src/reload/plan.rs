@@ -95,7 +95,7 @@ impl<S: PartialEq> Planner<'_, S> {
     /// Returns the versions that should serve.
     pub(crate) fn chosen(&self) -> BTreeSet<ModelVersion> {
         let mut serve = self.chosen_without_pins();
-        // Not above the model's own choice: gateways take the highest version for the default.
+        // Ignore pins above the highest chosen version, because gateways use the highest version as the default.
         let highest = serve.last().copied();
         let pins =
             self.step_pins.iter().filter(|pin| Some(**pin) < highest && self.present.contains_key(*pin));

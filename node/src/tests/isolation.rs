@@ -24,7 +24,7 @@ use crate::{
 /// Makes this test binary the process of a session.
 const CHILD: &str = "LINESIDE_TEST_ISOLATED";
 
-/// Not a test of its own: the process that the others start.
+/// Not a real test: the entry point of the child process that the other tests spawn.
 #[test]
 #[ignore = "a child process of other tests"]
 fn the_other_side() {

@@ -26,7 +26,7 @@ const CHILD: &str = "LINESIDE_TEST_TRIAL";
 
 const GIB: u64 = 1 << 30;
 
-/// Not a test of its own: the process that the others start.
+/// Not a real test: the entry point of the child process that the other tests spawn.
 #[test]
 #[ignore = "a child process of other tests"]
 fn the_other_side() {
