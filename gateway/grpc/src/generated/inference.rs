@@ -17,7 +17,7 @@ pub struct ServerReadyResponse {
 pub struct ModelReadyRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Empty means the latest that is ready; so it is in every request.
+    /// In every request, empty means the latest version that is ready.
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
 }
@@ -65,7 +65,7 @@ pub mod model_metadata_response {
         pub name: ::prost::alloc::string::String,
         #[prost(string, tag = "2")]
         pub datatype: ::prost::alloc::string::String,
-        /// -1 varies.
+        /// -1 is a dynamic dimension.
         #[prost(int64, repeated, tag = "3")]
         pub shape: ::prost::alloc::vec::Vec<i64>,
     }
@@ -125,7 +125,7 @@ pub struct ModelInferRequest {
     pub model_name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub model_version: ::prost::alloc::string::String,
-    /// Comes back in the answer.
+    /// Echoed in the response.
     #[prost(string, tag = "3")]
     pub id: ::prost::alloc::string::String,
     #[prost(map = "string, message", tag = "4")]
@@ -135,7 +135,7 @@ pub struct ModelInferRequest {
     >,
     #[prost(message, repeated, tag = "5")]
     pub inputs: ::prost::alloc::vec::Vec<model_infer_request::InferInputTensor>,
-    /// None means all.
+    /// Empty means all outputs.
     #[prost(message, repeated, tag = "6")]
     pub outputs: ::prost::alloc::vec::Vec<
         model_infer_request::InferRequestedOutputTensor,
@@ -214,10 +214,10 @@ pub mod model_infer_response {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ModelStreamInferResponse {
-    /// Empty when all went well.
+    /// Empty on success.
     #[prost(string, tag = "1")]
     pub error_message: ::prost::alloc::string::String,
-    /// After an error it only says whose answer this is.
+    /// After an error, it only identifies the request.
     #[prost(message, optional, tag = "2")]
     pub infer_response: ::core::option::Option<ModelInferResponse>,
 }
@@ -241,7 +241,7 @@ pub struct ModelStatisticsRequest {
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
 }
-/// How often, and how long together.
+/// A count of events, and their total duration.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatisticDuration {
     #[prost(uint64, tag = "1")]
@@ -356,7 +356,7 @@ pub mod model_repository_parameter {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepositoryIndexRequest {
-    /// There is one repository, whatever it is called here.
+    /// Ignored: there is one repository.
     #[prost(string, tag = "1")]
     pub repository_name: ::prost::alloc::string::String,
     /// Only models that serve.
@@ -707,7 +707,7 @@ pub struct ModelOutput {
     pub data_type: i32,
     #[prost(int64, repeated, tag = "3")]
     pub dims: ::prost::alloc::vec::Vec<i64>,
-    /// The file that names its elements.
+    /// The file with the output's labels.
     #[prost(string, tag = "4")]
     pub label_filename: ::prost::alloc::string::String,
 }
@@ -742,14 +742,14 @@ pub mod model_version_policy {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelTransactionPolicy {
-    /// Whether one request has several answers.
+    /// Whether one request has several responses.
     #[prost(bool, tag = "1")]
     pub decoupled: bool,
 }
-/// Requests are joined for one run, or wait by priority.
+/// Dynamic batching, and the priorities of the queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelDynamicBatching {
-    /// Rows that a run should have where there is a choice.
+    /// The preferred numbers of rows in a batch.
     #[prost(int32, repeated, tag = "1")]
     pub preferred_batch_size: ::prost::alloc::vec::Vec<i32>,
     /// How long a request may wait for others while an instance is idle.
@@ -767,7 +767,7 @@ pub struct ModelDynamicBatching {
 /// The node keeps state between the requests of a sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelSequenceBatching {
-    /// A sequence without a request for this long is forgotten.
+    /// A sequence without a request for this long expires.
     #[prost(uint64, tag = "1")]
     pub max_sequence_idle_microseconds: u64,
     #[prost(oneof = "model_sequence_batching::StrategyChoice", tags = "3")]
@@ -803,7 +803,7 @@ pub struct ModelConfig {
     pub backend: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub version_policy: ::core::option::Option<ModelVersionPolicy>,
-    /// Most rows of one run; `dims` are then without the dimension of the batch. 0: `dims` are whole shapes.
+    /// The maximum number of rows in a run. `dims` omit the batch dimension unless this is 0.
     #[prost(int32, tag = "4")]
     pub max_batch_size: i32,
     #[prost(message, repeated, tag = "5")]
@@ -814,7 +814,7 @@ pub struct ModelConfig {
     pub instance_group: ::prost::alloc::vec::Vec<ModelInstanceGroup>,
     #[prost(string, tag = "8")]
     pub default_model_filename: ::prost::alloc::string::String,
-    /// What the model can do beyond tensors, its file's hash, what runs it and why so.
+    /// The model's tasks, its file's hash, and its runtime settings with their reasons.
     #[prost(map = "string, message", tag = "14")]
     pub parameters: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -915,7 +915,7 @@ pub mod grpc_inference_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with GrpcInferenceServiceServer.
     #[async_trait]
     pub trait GrpcInferenceService: std::marker::Send + std::marker::Sync + 'static {
-        /// Whether the process answers.
+        /// Whether the process responds.
         async fn server_live(
             &self,
             request: tonic::Request<super::ServerLiveRequest>,
@@ -923,7 +923,7 @@ pub mod grpc_inference_service_server {
             tonic::Response<super::ServerLiveResponse>,
             tonic::Status,
         >;
-        /// Whether new work is taken.
+        /// Whether the gateway accepts new requests.
         async fn server_ready(
             &self,
             request: tonic::Request<super::ServerReadyRequest>,
@@ -972,7 +972,7 @@ pub mod grpc_inference_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Runs models one request after another; answers come in the order of their requests.
+        /// Runs models one request after another; responses come in the order of their requests.
         async fn model_stream_infer(
             &self,
             request: tonic::Request<tonic::Streaming<super::ModelInferRequest>>,
@@ -988,7 +988,7 @@ pub mod grpc_inference_service_server {
             tonic::Response<super::ModelConfigResponse>,
             tonic::Status,
         >;
-        /// What models have done, summed over the nodes.
+        /// Inference statistics, summed over the nodes.
         async fn model_statistics(
             &self,
             request: tonic::Request<super::ModelStatisticsRequest>,
@@ -1020,7 +1020,7 @@ pub mod grpc_inference_service_server {
             tonic::Response<super::RepositoryModelUnloadResponse>,
             tonic::Status,
         >;
-        /// Shared memory does not reach across machines: these six are refused.
+        /// System shared memory is for clients on the gateway's machine. The three CUDA methods are rejected.
         async fn system_shared_memory_status(
             &self,
             request: tonic::Request<super::SystemSharedMemoryStatusRequest>,
@@ -1063,7 +1063,7 @@ pub mod grpc_inference_service_server {
             tonic::Response<super::CudaSharedMemoryUnregisterResponse>,
             tonic::Status,
         >;
-        /// Refused: traces follow W3C Trace Context.
+        /// Rejected: traces follow W3C Trace Context.
         async fn trace_setting(
             &self,
             request: tonic::Request<super::TraceSettingRequest>,
@@ -1071,7 +1071,7 @@ pub mod grpc_inference_service_server {
             tonic::Response<super::TraceSettingResponse>,
             tonic::Status,
         >;
-        /// Reads and changes what the gateway logs.
+        /// Reads and changes the gateway's log settings.
         async fn log_settings(
             &self,
             request: tonic::Request<super::LogSettingsRequest>,

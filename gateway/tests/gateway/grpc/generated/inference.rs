@@ -79,7 +79,7 @@ pub mod grpc_inference_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Whether the process answers.
+        /// Whether the process responds.
         pub async fn server_live(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -106,7 +106,7 @@ pub mod grpc_inference_service_client {
                 .insert(GrpcMethod::new("inference.GRPCInferenceService", "ServerLive"));
             self.inner.unary(req, path, codec).await
         }
-        /// Whether new work is taken.
+        /// Whether the gateway accepts new requests.
         pub async fn server_ready(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -247,7 +247,7 @@ pub mod grpc_inference_service_client {
                 .insert(GrpcMethod::new("inference.GRPCInferenceService", "ModelInfer"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs models one request after another; answers come in the order of their requests.
+        /// Runs models one request after another; responses come in the order of their requests.
         pub async fn model_stream_infer(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -309,7 +309,7 @@ pub mod grpc_inference_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// What models have done, summed over the nodes.
+        /// Inference statistics, summed over the nodes.
         pub async fn model_statistics(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -435,7 +435,7 @@ pub mod grpc_inference_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Shared memory does not reach across machines: these six are refused.
+        /// System shared memory is for clients on the gateway's machine. The three CUDA methods are rejected.
         pub async fn system_shared_memory_status(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -634,7 +634,7 @@ pub mod grpc_inference_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Refused: traces follow W3C Trace Context.
+        /// Rejected: traces follow W3C Trace Context.
         pub async fn trace_setting(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -663,7 +663,7 @@ pub mod grpc_inference_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Reads and changes what the gateway logs.
+        /// Reads and changes the gateway's log settings.
         pub async fn log_settings(
             &mut self,
             request: impl tonic::IntoRequest<
