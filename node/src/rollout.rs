@@ -373,7 +373,7 @@ impl Rollouts {
         for running in self.running.load().values() {
             let of_model = lacking.iter().find(|(name, _)| *name == running.id.name);
             running.update(|rollout| {
-                rollout.set_lacking(of_model.map(|(_, names)| names.clone()).unwrap_or_default())
+                rollout.set_lacking(of_model.map(|(_, names)| names.clone()).unwrap_or_default());
             });
         }
         reports

@@ -118,7 +118,7 @@ impl ServerCertVerifier for AuthorityVerifier {
         let Some(authority) = intermediates.iter().find(|der| spki_hash(der) == Some(self.authority)) else {
             let instead = intermediates.last().and_then(spki_hash);
             let _only_the_first_counts = self.presented.0.set(instead);
-            let reason = NotPresented(hex::encode(&self.authority));
+            let reason = NotPresented(hex::encode(self.authority));
             return Err(CertificateError::Other(OtherError(Arc::new(reason))).into());
         };
         let unsuitable = || Error::from(CertificateError::BadEncoding);
