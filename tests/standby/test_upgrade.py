@@ -1,0 +1,112 @@
+"""A plant of 0.5.0 is upgraded while it runs: on slow cables, with a standby, required keys and a rate limit."""
+
+import collections
+import contextlib
+import itertools
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cables import TENSOR_BYTES, upload, write_models
+from harness import ROOT, TIMEOUT_S, request
+from harness.lan import ADDRESSES
+from line import PROGRAM, serves
+from pair import Pair
+
+pytestmark = pytest.mark.full
+
+MBIT = 100
+PAUSE_S = 0.1
+# The active member, which is also the CA host, goes between the two others.
+ORDER = ["weld", "press", "paint"]
+
+
+class Clients:
+    """Send tensors of a few bytes and of 602 KB to each gateway in turn, and compare the echo."""
+
+    def __init__(self, pair, key):
+        self.pair, self.key, self.served, self.has_ended = pair, key, collections.Counter(), threading.Event()
+        self.threads = ThreadPoolExecutor()
+        self.running = [self.threads.submit(self.repeat, size) for size in [8, 16, TENSOR_BYTES]]
+
+    def send(self, number, what):
+        """Tries the next gateway only if this one has closed its port, or responds that it is not available."""
+        responses = []
+        for turn in range(len(ORDER)):
+            name = ORDER[(number + turn) % len(ORDER)]
+            with contextlib.suppress(ConnectionRefusedError):
+                responses.append(response := request(f"{ADDRESSES[name]}:8080", "POST", what.path, what.body, what.headers))
+                if response.status != 503 or response.json()["executed"] != "no":
+                    return name, response
+        pytest.fail(f"no gateway took the request: {responses}")
+
+    def repeat(self, size):
+        what, numbers = upload(size, "same").with_header("X-Api-Key", self.key), itertools.count()
+        with self.pair.lan.inside("hq"):
+            while not self.has_ended.wait(PAUSE_S):
+                name, response = self.send(next(numbers), what)
+                assert response.status == 200 and response.body.endswith(what.body[-size:]), (name, response.body[:500])
+                self.served[name, size] += 1
+
+    def wait_for_more(self):
+        """Until each gateway has served each client several more times."""
+        before = self.served.copy()
+
+        def has_more():
+            for client in self.running:
+                if client.done():
+                    client.result()
+            return sum(count >= 5 for count in (self.served.copy() - before).values()) == len(ORDER) * len(self.running)
+
+        self.pair.wait_until(has_more, 3 * TIMEOUT_S)
+
+    def close(self):
+        self.has_ended.set()
+        self.threads.shutdown()
+        for client in self.running:
+            client.result()
+
+
+def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path):
+    released = subprocess.check_output([ROOT / "tests/released/binary", "2bf49e9"], text=True).strip()
+    with contextlib.ExitStack() as cleanup:
+        pair = Pair(tmp_path, cleanup, binary=released)
+        pair.join("paint", binary=released)
+        pair.lan.add("hq")
+        for name in pair.lan.machines:
+            pair.lan.limit(name, MBIT)
+        pair.press.command("models", "push", write_models(tmp_path / "echoes") / "same", timeout=3 * TIMEOUT_S)
+        pair.start_line("modbus")
+
+        create = lambda name, *flags: pair.press.command("keys", "create", "--name", name, *flags)["key"]
+        key, limited, revoked = create("mes"), create("limited", "--rate", "1", "--burst", "1"), create("revoked")
+        pair.press.command("keys", "revoke", "revoked")
+        for name, member in pair.members.items():
+            member.api_key = create(name, "--role", "engineer", "--rate", "1000")
+        pair.push("press", '[gateway]\nkeys = "required"\nrate_per_second = 100\nburst = 100')
+
+        def status(name, key):
+            what = upload(8, "same").with_header("X-Api-Key", key)
+            return pair.members[name].post(what.path, what.body, what.headers).status
+
+        def settle():
+            pair.wait_until(lambda: all(serves(pair.members[at], name, ["same"]) for at in ORDER for name in ORDER))
+            pair.settle()
+            for name in ORDER:
+                assert [status(name, wrong) for wrong in ["", revoked]] == [401, 401]
+                pair.wait_until(lambda name=name: status(name, limited) == 429)
+
+        settle()
+        with contextlib.closing(Clients(pair, key)) as clients:
+            clients.wait_for_more()
+            for name in ORDER:
+                pair.members[name].binary = PROGRAM
+                pair.restart(name)
+                settle()
+                clients.wait_for_more()
+                pair.convey(10)
+        pair.check()
+        assert any(one.part.is_bad for one in pair.conveyor.outcomes)
+        assert all(row["member"]["software"] != "0.5.0" for row in pair.press.rpc("cluster.members")["members"])
+        print(f"{clients.served.total()} requests, {len(pair.conveyor.outcomes)} parts")
