@@ -205,6 +205,7 @@ impl ModelOpener {
         };
         let (elasticity, finding) = version.elasticity(wide);
         let (splits_task, chunk_bytes) = (version.splits_task(&tasks.info()), version.chunk_bytes());
+        let timings_decide_chunks = version.timings_decide_chunks();
         decision.finding.extend(finding.map(|finding| format!("; {finding}")));
         let count = sessions.len() as u64 + u64::from(elasticity.wide.is_some());
         let rules = rules(&settings, &decision);
@@ -223,6 +224,10 @@ impl ModelOpener {
             ..info
         };
         lineside_wire::chunks::allow(&mut info, splits_task, chunk_bytes);
+        // Timings differ between loads, and a field of the model's configuration must not come and go with them.
+        if timings_decide_chunks {
+            lineside_wire::chunks::default_tensor_bytes(&mut info);
+        }
         lineside_wire::chunks::set_independent_rows(&mut info, rows.holds());
         let cache = ResponseCache::new(&settings.cache);
         let run_time = validation.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));

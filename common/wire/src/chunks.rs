@@ -32,6 +32,11 @@ pub fn allow(engine: &mut EngineInfo, has_task: bool, tensor_bytes: Option<u64>)
     parameters.extend(tensor_bytes.map(|bytes| (TENSOR_BYTES.to_owned(), bytes.to_string())));
 }
 
+/// Publishes `none` unless [`allow`] has set a chunk size. Gateways of every release read that as no size.
+pub fn default_tensor_bytes(engine: &mut EngineInfo) {
+    engine.declared.parameters.entry(TENSOR_BYTES.to_owned()).or_insert_with(|| "none".to_owned());
+}
+
 /// Whether the texts, documents or records of the model's task may run in chunks.
 #[must_use]
 pub fn allows_task(engine: &EngineInfo) -> bool {
@@ -58,6 +63,16 @@ pub fn independent_rows(engine: &EngineInfo) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_keeps_the_parameter_present_and_its_meaning_unchanged() {
+        let mut engine = EngineInfo::default();
+        for (bytes, text) in [(Some(4096), "4096"), (None, "none")] {
+            allow(&mut engine, false, bytes);
+            default_tensor_bytes(&mut engine);
+            assert_eq!((tensor_bytes(&engine), &*engine.declared.parameters[TENSOR_BYTES]), (bytes, text));
+        }
+    }
 
     #[test]
     fn a_gateway_reads_what_a_node_allows_and_a_released_node_allows_nothing() {

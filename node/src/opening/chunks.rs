@@ -17,13 +17,18 @@ impl OpenedVersion<'_> {
         has_task && self.settings.sequence.is_none()
     }
 
-    /// Returns the input bytes of the smallest chunk of raw tensors; `None` if they must not be split.
-    pub(super) fn chunk_bytes(&self) -> Option<u64> {
+    /// Whether only the measured run times decide if raw tensors are split.
+    pub(super) fn timings_decide_chunks(&self) -> bool {
         let limits = &self.settings.limits;
         // Chunking would bypass a limit that should reject the whole request.
         let is_limited =
             self.settings.rows_max() != 0 || limits.elements_max.is_some() || !limits.max_shape.is_empty();
-        if is_limited || !self.may_split_rows() {
+        !is_limited && self.may_split_rows() && !self.validation.measured.timings.is_empty()
+    }
+
+    /// Returns the input bytes of the smallest chunk of raw tensors; `None` if they must not be split.
+    pub(super) fn chunk_bytes(&self) -> Option<u64> {
+        if !self.timings_decide_chunks() {
             return None;
         }
         let rows = chunk_rows(&self.validation.measured.timings)?.max(self.batching.max_size);
