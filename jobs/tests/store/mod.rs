@@ -5,7 +5,7 @@ mod shelf;
 mod turns;
 
 use futures_util::FutureExt as _;
-use lineside_jobs::{Ended, Kind, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook};
+use lineside_jobs::{Ended, Job, Kind, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook};
 use lineside_testing::eventually;
 use shelf::{Shelf, answer, document, job};
 
@@ -181,6 +181,33 @@ async fn a_list_has_the_latest_first_and_goes_on_where_it_stopped() {
     assert_eq!(shelf.list(Page { only: &[Status::Running, Status::Failed], ..page(None) }).await, []);
     let behind = Some(Position::of(&ids[1]));
     assert_eq!(shelf.list(Page { behind, ..page(None) }).await, [ids[0].id]);
+}
+
+#[tokio::test]
+async fn pages_list_each_taken_over_job_once() {
+    let mut shelf = Shelf::new();
+    let mut ids = Vec::new();
+    for _ in 0..6 {
+        ids.push(shelf.store.submit(job("press"), 1).await.unwrap().id);
+    }
+    // Within one millisecond, the original ids sort differently from the rows that took them over.
+    let mut take_over = Vec::new();
+    for (at, original) in [(0, 0xa << 40), (1, 9 << 40), (4, 2), (5, 1)] {
+        let row = std::mem::replace(&mut ids[at].number, original);
+        take_over.push(format!("UPDATE jobs SET known_as = '{}' WHERE number = {row}", ids[at]));
+    }
+    shelf.reopen_after(4, &take_over.join(";"));
+    ids.swap(2, 3);
+
+    for count in 1..=ids.len() {
+        let mut behind = None;
+        for expected in ids.chunks(count).chain([&[][..]]) {
+            let page = Page { behind, count: count.try_into().unwrap(), ..Page::default() };
+            let jobs = shelf.store.list(page).await.unwrap();
+            assert_eq!(jobs.iter().map(Job::name).collect::<Vec<_>>(), expected, "pages of {count}");
+            behind = jobs.last().map(Position::of);
+        }
+    }
 }
 
 #[tokio::test]

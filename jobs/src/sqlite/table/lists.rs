@@ -1,5 +1,7 @@
 //! Job lookups and listings.
 
+use std::cmp::Reverse;
+
 use rusqlite::params;
 
 use super::{
@@ -25,9 +27,16 @@ impl Table {
         let Position { created_at, number } = page.behind.unwrap_or(Position::LATEST);
         let by_owner = if page.owner.is_some() { "owner = ?1" } else { "?1 IS NULL" };
         let by_batch = if page.batch.is_some() { "batch = ?6" } else { "?6 IS NULL" };
-        let only = format!(
-            "{by_owner} AND {by_batch} AND (created_at, number) < (?2, ?3) AND (?5 = '' OR instr(?5, status)) \
+        let filter = format!("{by_owner} AND {by_batch} AND (?5 = '' OR instr(?5, status))");
+        let own = format!(
+            "known_as IS NULL AND {filter} AND (created_at, number) < (?2, ?3) \
              ORDER BY created_at DESC, number DESC LIMIT ?4"
+        );
+        // A taken-over job's position has the number of its original id, which ends in 16 hex digits. The unary pluses
+        // leave SQLite only the index of those ids, which is usually empty.
+        let taken_over = format!(
+            "known_as > '' AND +({filter}) AND (+created_at, substr(known_as, -16)) < (?2, printf('%016x', ?3)) \
+             ORDER BY +created_at DESC, substr(known_as, -16) DESC LIMIT ?4"
         );
         let batch = page.batch.map(u64::cast_signed);
         // No status name is a substring of another.
@@ -36,7 +45,13 @@ impl Table {
             only_in.push_str(HELD);
         }
         let owner = page.owner.as_ref().map(Owner::as_bytes);
-        self.jobs(&only, params![owner, sql(created_at), number, page.count.min(PAGE_MAX), only_in, batch])
+        let count = page.count.min(PAGE_MAX);
+        let params = params![owner, sql(created_at), number, count, only_in, batch];
+        let mut jobs = self.jobs(&own, params)?;
+        jobs.extend(self.jobs(&taken_over, params)?);
+        jobs.sort_by_key(|job| Reverse(Position::of(job)));
+        jobs.truncate(count as usize);
+        Ok(jobs)
     }
 
     pub(in crate::sqlite) fn find(&self, owner: &Owner, key: &str) -> Result<Option<Job>, StoreError> {
