@@ -31,6 +31,17 @@ impl Drop for Demo {
     }
 }
 
+/// Counts the CA hosts that the gateway of a login link knows.
+async fn ca_hosts(link: &str) -> usize {
+    let (address, _) = link.split_once('/').expect("a link has a path");
+    let mut http = Http::new(address.parse().expect("a link has an address"));
+    let call = json!({"jsonrpc": "2.0", "id": 1, "method": "cluster.members"}).to_string();
+    let headers = [("content-type", "application/json")];
+    let list = http.post("/rpc", &headers, call.as_bytes()).await.expect("the gateway responds").json();
+    let rows = list["result"]["members"].as_array().expect("a list of members");
+    rows.iter().filter(|row| row["member"]["authority"] == true).count()
+}
+
 /// Logs in by a link, and waits for the record of a part.
 async fn record_of(link: &str, part: u64) -> Value {
     let (address, code) = link.split_once("/#code=").expect("a link has a code");
@@ -68,6 +79,7 @@ fn the_demo_loses_its_stations_machine_overflows_and_keeps_parts_coming() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let later = runtime.block_on(record_of(link, parts + 1));
     assert_eq!(later["image"]["media_type"], "image/png");
+    assert_eq!(runtime.block_on(ca_hosts(link)), 1);
     kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();
     assert!(demo.0.wait().unwrap().success(), "{report:#}");
 

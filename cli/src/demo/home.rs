@@ -1,6 +1,9 @@
 //! What the demo's cluster is made of.
 
-use lineside_lab::{Member, Plan};
+use std::{fs, io};
+
+use lineside_certs::AUTHORITY_DIRECTORY;
+use lineside_lab::{Home, Member, Plan};
 
 use super::samples;
 
@@ -21,10 +24,15 @@ pub(super) const PLAN: Plan = Plan {
     engine: &[],
 };
 
+/// Makes the gateway the CA host. A cluster without one reports itself as degraded.
+pub(super) fn move_ca_to_gateway(home: &Home) -> io::Result<()> {
+    fs::rename(home.path().join(AUTHORITY_DIRECTORY), home.data(GATEWAY).join(AUTHORITY_DIRECTORY))
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
-    use lineside_lab::{Home, LocalCluster, Programs, Start};
+    use lineside_lab::{LocalCluster, Programs, Start};
 
     use super::*;
 

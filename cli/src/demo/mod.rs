@@ -85,6 +85,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let plan = Plan { shares: !options.exit, ..PLAN };
     lineside_lab::run("the demo", plan, programs.clone(), progress, async |stage| {
         let Stage { cluster, stop, progress } = stage;
+        home::move_ca_to_gateway(cluster.home()).or_fail(Exit::Failure, "the CA cannot be moved", "")?;
         progress.step("starting a second site");
         let _site = tokio::select! {
             site = Box::pin(overflow::start_site(cluster.home(), programs)) => site?,
