@@ -116,7 +116,7 @@ def test_a_recipe_is_taught_reviewed_applied_and_restored_while_parts_run(tmp_pa
                 # By the version that judged it, also when that is no longer loaded.
                 member.wait_until(lambda: engineer.send("GET", "/v2/models/plates").json()["versions"] == ["2"], TIMEOUT_S)
                 heatmap = engineer.send("GET", f"/v1/records/{stained['id']}/heatmap").json()
-                assert (heatmap["version"], heatmap["region"]) == ("1", WIDE)
+                assert (heatmap.get("version"), heatmap.get("region")) == ("1", WIDE), heatmap
                 oldest = press.history()[-1]
                 assert (oldest["lacks"], oldest["recipes"]["1"]["version"]) == ([], 1)
                 restore = press.change(oldest["settings"]["recipes"])
