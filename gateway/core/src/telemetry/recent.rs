@@ -31,8 +31,10 @@ const MEDIAN_WINDOW: usize = 20;
 /// The time from which a model's first request is slow.
 const FIRST_SLOW_US: u64 = 1_000_000;
 
-/// Unusual requests are hashed into this many quotas, so that a flood uses up only its own.
-const QUOTAS: usize = 61;
+/// The quotas of unusual requests form a count-min sketch: a cause is hashed to one quota in each row. A flood hides
+/// another cause only if they collide in all rows, which one pair in a million does.
+const QUOTA_ROWS: usize = 4;
+const QUOTA_COLUMNS: usize = 32;
 
 /// Maximum number of records per list: about as many as a person reads.
 const RECORDS_MAX: usize = 100;
@@ -61,7 +63,7 @@ pub struct KeptImage {
 pub struct Recent {
     /// Successful requests that may still be recorded before the next refill.
     good: AtomicU32,
-    unusual: [AtomicU32; QUOTAS],
+    unusual: [[AtomicU32; QUOTA_COLUMNS]; QUOTA_ROWS],
     lists: Mutex<Lists>,
 }
 
@@ -115,7 +117,8 @@ fn evict(list: &mut VecDeque<(u64, RequestRecord)>) {
 impl Default for Recent {
     fn default() -> Self {
         let good = AtomicU32::new(GOOD_PER_SECOND);
-        Self { good, unusual: [const { AtomicU32::new(FAILED_PER_SECOND) }; QUOTAS], lists: Mutex::default() }
+        let unusual = [const { [const { AtomicU32::new(FAILED_PER_SECOND) }; QUOTA_COLUMNS] }; QUOTA_ROWS];
+        Self { good, unusual, lists: Mutex::default() }
     }
 }
 
@@ -124,20 +127,27 @@ impl Recent {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether to record a request. Once the quota is used up, this costs one atomic load.
+    /// Returns whether to record a request. Once the quota is used up, this costs only atomic loads.
     pub fn wants(&self, is_good: bool) -> bool {
         if is_good { take_one(&self.good) } else { self.wants_unusual(()) }
     }
 
     /// Returns whether to record a slow, retried or unsuccessful request. Those with the same `cause` share a quota.
     pub(crate) fn wants_unusual(&self, cause: impl Hash) -> bool {
-        take_one(&self.unusual[hash_of(cause) as usize % QUOTAS])
+        let mut is_wanted = false;
+        // Every row is charged, or a flood would get each row's quota in turn.
+        for (row, byte) in self.unusual.iter().zip(hash_of(cause).to_le_bytes()) {
+            is_wanted |= take_one(&row[usize::from(byte) % QUOTA_COLUMNS]);
+        }
+        is_wanted
     }
 
     /// Refills the quotas for an interval of `seconds`.
     pub fn refill(&self, seconds: u32) {
         self.good.store(GOOD_PER_SECOND.saturating_mul(seconds), Relaxed);
-        self.unusual.iter().for_each(|quota| quota.store(FAILED_PER_SECOND.saturating_mul(seconds), Relaxed));
+        for quota in self.unusual.as_flattened() {
+            quota.store(FAILED_PER_SECOND.saturating_mul(seconds), Relaxed);
+        }
     }
 
     pub fn push(&self, record: RequestRecord) {
@@ -236,6 +246,13 @@ mod tests {
         let (good, failed) = recent.since(0);
         let oldest = [&good[RECORDS_MAX..], &failed[RECORDS_MAX - 1..]].concat();
         assert_eq!(Vec::from_iter(oldest.iter().map(|record| &record.id)), ["0", "2", "1"]);
+    }
+
+    #[test]
+    fn a_flood_uses_up_no_other_clients_quota() {
+        let recent = Recent::default();
+        assert_eq!((0..1_000).filter(|_| recent.wants_unusual("flood")).count(), 100);
+        assert_eq!((0..1_000).filter(|client| recent.wants_unusual(client)).count(), 1_000);
     }
 
     #[test]
