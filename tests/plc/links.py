@@ -5,6 +5,7 @@ against independent peers.
 """
 
 import contextlib
+import functools
 import socket
 import struct
 
@@ -159,24 +160,29 @@ class ModbusServer(Server):
         return header[:4] + struct.pack(">HB", len(response) + 1, header[6]) + response
 
 
+def logix_response(connection, fetch, store):
+    """Receives an EtherNet/IP request, reads or writes the tag's words, and returns the response."""
+    header = receive(connection, 24)
+    data = receive(connection, int.from_bytes(header[2:4], "little"))
+    # RegisterSession is echoed. Any other request is in an Unconnected Send.
+    if header[0] != 0x65:
+        request = data[26:-4]
+        service, end = request[0], 2 + 2 * request[1]
+        first, rest, response = request[end - 1], request[end:], bytes([service | 0x80, 0, 0, 0])
+        if service == 0x4D:
+            store(first, rest[4:], "<")
+        else:
+            response += b"\xc3\0" + fetch(first, rest[0], "<")
+        data = data[:14] + struct.pack("<H", len(response)) + response
+    return header[:2] + struct.pack("<HI", len(data), 1) + header[8:] + data
+
+
 class Logix(Server):
     def trigger(self, **keys):
         return super().trigger(kind="ethernet-ip", tag="Line")
 
     def respond(self, connection):
-        header = receive(connection, 24)
-        data = receive(connection, int.from_bytes(header[2:4], "little"))
-        # RegisterSession is echoed. Any other request is in an Unconnected Send.
-        if header[0] != 0x65:
-            request = data[26:-4]
-            service, end = request[0], 2 + 2 * request[1]
-            first, rest, response = request[end - 1], request[end:], bytes([service | 0x80, 0, 0, 0])
-            if service == 0x4D:
-                write(self.seen, first, rest[4:], "<")
-            else:
-                response += b"\xc3\0" + self.words(first, rest[0], "<")
-            data = data[:14] + struct.pack("<H", len(response)) + response
-        return header[:2] + struct.pack("<HI", len(data), 1) + header[8:] + data
+        return logix_response(connection, self.words, functools.partial(write, self.seen))
 
 
 class S7(Server):

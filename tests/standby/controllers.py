@@ -1,39 +1,54 @@
 """Each kind of PLC: the shipped program that it runs, and that program's way to the registers."""
 
-import json
-import re
-import sys
+import contextlib
+import socketserver
+import struct
+import threading
 
 from harness.lan import VIRTUAL_IP
-from links import STATION_WORDS
-from plcs import S7, WORDS, Logix, Modbus
+from links import STATION_WORDS, logix_response
+from plcs import S7, WORDS, Modbus
 from pymodbus.client import ModbusTcpClient
 from pymodbus.exceptions import ModbusException
 
 
-class PrintingLogix(Logix):
-    """A request takes cpppo about 10 ms, so the program learns the words from the writes that it prints."""
+class Logix(socketserver.ThreadingTCPServer):
+    """A tag behind EtherNet/IP. `tests/station` checks the protocol against cpppo, which is too slow for a pair.
 
-    def command_line(self):
-        return [sys.executable, "-u", *super().command_line()[1:], "--print"]
+    With three clients, cpppo can take 0.5 s for a poll. A member distrusts so old a response, and becomes inactive.
+    """
 
-    def start(self):
-        self.words, self.offset = [0] * WORDS, 0
-        return super().start()
+    daemon_threads = True
+
+    def __init__(self, _home, host):
+        super().__init__((host, 0), socketserver.BaseRequestHandler)
+        self.words = [0] * WORDS
+        threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def trigger(self, **keys):
-        return super().trigger(poll="40ms", **keys)
+        host, port = self.socket.getsockname()
+        return {"kind": "ethernet-ip", "address": f"{host}:{port}", "tag": "Line", **keys}
+
+    def finish_request(self, request, _client_address):
+        with contextlib.suppress(OSError):
+            while True:
+                request.sendall(logix_response(request, self.fetch, self.store))
+
+    def fetch(self, first, count, order):
+        return struct.pack(f"{order}{count}H", *self.words[first : first + count])
+
+    def store(self, first, data, order):
+        self.write(first, *struct.unpack(f"{order}{len(data) // 2}H", data))
 
     def read(self):
-        with self.log_file.open("rb") as log:
-            log.seek(self.offset)
-            text = log.read()
-        text = text[: text.rfind(b"\n") + 1]
-        self.offset += len(text)
-        for first, values in re.findall(rb"Line\[ *(\d+)-\d+ *\] <= (\[.*?\])", text):
-            for at, value in enumerate(json.loads(values), int(first)):
-                self.words[at] = value & 0xFFFF
         return list(self.words)
+
+    def write(self, at, *values):
+        self.words[at : at + len(values)] = values
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
 
 
 class ModbusClient:
@@ -71,7 +86,7 @@ class ModbusClient:
 # Each family's registers, and its file in deploy/plc.
 FAMILIES = {
     "modbus": (Modbus, "modbus-redundant.st"),
-    "logix": (PrintingLogix, "rockwell-redundant.L5X"),
+    "logix": (Logix, "rockwell-redundant.L5X"),
     "s7": (S7, "siemens-redundant.scl"),
     "gige": (Modbus, "modbus-redundant.st"),
     "keepalived": (ModbusClient, "modbus.st"),
