@@ -12,6 +12,8 @@ pub enum Release {
     /// Commit 0fd72e1, version 0.4.0.
     Fourth,
     /// Commit 2bf49e9, version 0.5.0.
+    Fifth,
+    /// Commit f80b31d, version 0.6.0.
     Latest,
 }
 
@@ -33,7 +35,8 @@ impl Release {
             Self::First => "2551ced",
             Self::Second => "75b7c0f",
             Self::Fourth => "0fd72e1",
-            Self::Latest => "2bf49e9",
+            Self::Fifth => "2bf49e9",
+            Self::Latest => "f80b31d",
         }
     }
 }

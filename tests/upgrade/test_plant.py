@@ -87,7 +87,7 @@ def plant(tmp_path):
         yield cleanup.enter_context(Plant(tmp_path, camera))
 
 
-@pytest.mark.parametrize("commit", ["0fd72e1", "2bf49e9"])
+@pytest.mark.parametrize("commit", ["0fd72e1", "2bf49e9", "f80b31d"])
 def test_an_upgrade_under_load_then_a_standby_and_a_backup(plant, tmp_path, commit):
     plant.start(subprocess.check_output([ROOT / "tests/released/binary", commit], text=True).strip())
     press = plant["press"]

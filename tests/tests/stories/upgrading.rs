@@ -104,6 +104,18 @@ async fn an_upgrade_from_the_fourth_release_that_begins_with_the_gateways_and_it
 }
 
 #[tokio::test]
+#[ignore = "a long run with released binaries"]
+async fn an_upgrade_from_the_fifth_release_that_begins_with_the_nodes_costs_no_request() {
+    upgrade_nodes_first(Release::Fifth).await;
+}
+
+#[tokio::test]
+#[ignore = "needs released binaries"]
+async fn an_upgrade_from_the_fifth_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
+    upgrade_gateways_first_and_roll_back(Release::Fifth).await;
+}
+
+#[tokio::test]
 #[ignore = "needs released binaries"]
 async fn an_upgrade_from_the_latest_release_that_begins_with_the_nodes_costs_no_request() {
     upgrade_nodes_first(Release::Latest).await;
