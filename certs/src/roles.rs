@@ -3,7 +3,7 @@
 //! `enrol.join` appears neither here nor in `lineside certs roles`, since its caller has no certificate and hence no
 //! role. It belongs to the separate join protocol, and is not served between members.
 
-use lineside_wire::{Role, gateway_method, method};
+use lineside_wire::{Role, gateway_method, method, timing};
 
 use Role::{Admin, Client, Gateway, Node};
 
@@ -20,6 +20,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::MODELS_LIST, EVERYBODY),
     (method::MODELS_GET, EVERYBODY),
     (method::MODELS_STATISTICS, EVERYBODY),
+    // It does less than an inference. A client balances between nodes itself when no gateway is left.
+    (timing::MODELS_PROBE, EVERYBODY),
     // A gateway forwards these for authorised callers, and `lineside up` runs a gateway with the node role.
     (method::MODELS_LOAD, &[Node, Gateway, Admin]),
     (method::MODELS_UNLOAD, &[Node, Gateway, Admin]),
@@ -62,6 +64,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::CLUSTER_WATCH, EVERYBODY),
     (method::CLUSTER_STATUS, EVERYBODY),
     (method::GATEWAY_ACTIVITY, EVERYBODY),
+    (timing::GATEWAY_PREDICTIONS, EVERYBODY),
     (GATEWAY_LOAD, &[Node, Gateway]),
     (gateway_method::REQUESTS_LIST, EVERYBODY),
     (method::GATEWAY_USAGE, &[Node, Gateway]),

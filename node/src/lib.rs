@@ -111,6 +111,7 @@ mod tensor_batch;
 mod tests;
 mod thread_guard;
 pub mod validation;
+mod warm_up;
 mod worker;
 
 use std::{io, path::Path};

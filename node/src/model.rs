@@ -26,6 +26,7 @@ use crate::{
     sequence::Sequences,
     statistics::Counters,
     thread_guard::{ThreadGuard, ThreadsEnded},
+    warm_up::WarmUp,
     worker::{OnSessionLost, ReopenSession, Worker, WorkerResources},
 };
 
@@ -51,6 +52,8 @@ pub(crate) struct Model {
     pub(crate) generator: Option<Generator>,
     /// `Some` for a pipeline.
     pub(crate) pipeline: Option<Arc<BoundPipeline>>,
+    /// `None` if the version cannot run on synthetic inputs.
+    pub(crate) warm_up: Option<Arc<WarmUp>>,
     /// The number of cores that an inspection with this version reserves.
     pub(crate) line_cores: usize,
     cores: Arc<Cores>,
@@ -148,8 +151,11 @@ impl Model {
             slots,
             sequences: sequences.as_ref().map(Arc::downgrade),
         });
+        let warm_up =
+            ready.warm_up_time.map(|took| Arc::new(WarmUp::new(ready.settings.warmup.clone(), took)));
         Ok(Self {
             id,
+            warm_up,
             serial: context.serial,
             signature: Arc::new(visible),
             tasks,
@@ -238,6 +244,8 @@ pub(crate) struct ReadyVersion {
     pub(crate) info: EngineInfo,
     /// The run time for one row, if measured.
     pub(crate) run_time: Option<Duration>,
+    /// The run time for the warm-up input on the idle node, if measured.
+    pub(crate) warm_up_time: Option<Duration>,
     /// The options for reopening a session.
     pub(crate) options: Options,
     /// Replaces the sessions for a language model.

@@ -55,8 +55,8 @@ pub(crate) use self::{
     tasks::ScannedVersion,
 };
 use crate::{
-    batcher::BatchRules, cache::ResponseCache, model::ReadyVersion, pipeline::StepSource,
-    rollout::verdicts::VerdictLabels, sequence::Sequences,
+    batcher::BatchRules, cache::ResponseCache, elastic::Elasticity, model::ReadyVersion,
+    pipeline::StepSource, rollout::verdicts::VerdictLabels, sequence::Sequences,
 };
 
 /// Maximum attempts to open a version whose files keep changing between their check and their use.
@@ -203,7 +203,7 @@ impl ModelOpener {
             has_independent_rows: rows.holds(),
             is_on_cpu,
         };
-        let (elasticity, finding) = version.elasticity(wide);
+        let (mut elasticity, finding) = version.elasticity(wide);
         let (splits_task, chunk_bytes) = (version.splits_task(&tasks.info()), version.chunk_bytes());
         let timings_decide_chunks = version.timings_decide_chunks();
         decision.finding.extend(finding.map(|finding| format!("; {finding}")));
@@ -231,6 +231,7 @@ impl ModelOpener {
         lineside_wire::chunks::set_independent_rows(&mut info, rows.holds());
         let cache = ResponseCache::new(&settings.cache);
         let run_time = validation.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
+        let warm_up_time = warm_up_time(&validation, &mut elasticity, &settings);
         Ok(ReadyVersion {
             sessions,
             elasticity,
@@ -242,6 +243,7 @@ impl ModelOpener {
             rules,
             info,
             run_time,
+            warm_up_time,
             options,
             generator: None,
             pipeline: None,
@@ -338,6 +340,19 @@ impl ModelOpener {
             guarded(|| measure::measure(session.as_mut(), warmup, batching)).ok().and_then(Result::ok);
         ValidationResult { measured: measured.unwrap_or_default(), run, ..ValidationResult::default() }
     }
+}
+
+/// Returns the time of a warm-up run on the idle node, which may use the wide session.
+fn warm_up_time(
+    validation: &ValidationResult,
+    elasticity: &mut Elasticity,
+    settings: &Settings,
+) -> Option<Duration> {
+    let one_core = validation.run.filter(|_| settings.warmup.runs > 0)?.took;
+    let wide = elasticity.wide.as_mut().and_then(|(session, _)| {
+        guarded(|| measure::time_warm_run(session.as_mut(), &settings.warmup)).ok()?.ok()
+    });
+    Some(wide.map_or(one_core, |wide| wide.min(one_core)))
 }
 
 /// Rejects a limit on the NOK share for a version that gives no verdicts.

@@ -14,7 +14,7 @@ use std::{
 use crossbeam_channel::Sender;
 use lineside_mesh::Incoming;
 use lineside_node_repository::VersionId;
-use lineside_wire::{Executed, Fault, FaultCode};
+use lineside_wire::{Executed, Fault, FaultCode, timing};
 use tokio::time::Instant;
 
 use crate::{
@@ -103,6 +103,7 @@ impl PendingLoads {
         for call in calls {
             match (outcome, &node_state) {
                 _ if call.reply.cancelled().is_set() => fail_abandoned(call),
+                (Ok(()), Some(node_state)) if call.method == timing::MODELS_PROBE => node_state.probe(call),
                 (Ok(()), Some(node_state)) => node_state.infer(call),
                 (Err(fault), Some(node_state)) => node_state.infer_with_fallback(call, id, fault),
                 (Err(fault), None) => call.reply.fail(fault, None),

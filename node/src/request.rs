@@ -6,7 +6,7 @@ use lineside_node_tasks::Request;
 use lineside_wire::InferParams;
 use tokio::time::Instant;
 
-use crate::{cache::CacheKey, queue::Permit, reply::Reply, sequence::Step, tensor_batch};
+use crate::{cache::CacheKey, queue::Permit, reply::Reply, sequence::Step, tensor_batch, warm_up::WarmUp};
 
 /// An admitted request that waits for a session. If it is dropped without a response, its caller gets an error.
 pub(crate) struct QueuedRequest {
@@ -17,6 +17,8 @@ pub(crate) struct QueuedRequest {
     pub(crate) cache_key: Option<CacheKey>,
     /// `Some` for a request to a pipeline.
     pub(crate) pipeline: Option<Box<PipelineParams>>,
+    /// `Some` for a probe, which has no inputs of its own.
+    pub(crate) warm_up: Option<Arc<WarmUp>>,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
     pub(crate) reply: Reply,

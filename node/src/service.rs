@@ -1,6 +1,7 @@
 //! Handles the calls of peers: quick ones inline, loads on the loader's thread, and inference on a session's thread.
 
 mod generation;
+mod probe;
 pub(crate) mod rollout;
 mod tokenize;
 
@@ -22,7 +23,7 @@ use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
     ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Parameter, PayloadBuilder,
     RunReport, StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, line::LineParams,
-    method, shorten_models, split_pieces,
+    method, shorten_models, split_pieces, timing,
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -196,6 +197,7 @@ impl Service for NodeService {
             method::INFER => node_state.infer(call),
             method::GENERATE_TEXT => return node_state.generate(call),
             method::TOKENIZE => return node_state.tokenize(call),
+            timing::MODELS_PROBE => node_state.probe(call),
             method::MODELS_LIST => {
                 let list = ModelsResult { models: node_state.models() };
                 call.reply.answer(&list, None, PayloadBuilder::new());
@@ -347,7 +349,17 @@ impl NodeState {
         let meta = meta(model, &checked, terms);
         let CheckedCall { request, step, cache_key, pipeline, deadline } = checked;
         let late = Instant::from_std(meta.deadline);
-        let job = QueuedRequest { request, step, cache_key, pipeline, arrived, deadline, reply, permit };
+        let job = QueuedRequest {
+            request,
+            step,
+            cache_key,
+            pipeline,
+            warm_up: None,
+            arrived,
+            deadline,
+            reply,
+            permit,
+        };
         let waiting = WaitingRequest { job, meta };
         let pushed = if is_line { model.push_step(waiting) } else { model.push(waiting) };
         match pushed {

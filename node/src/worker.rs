@@ -6,6 +6,7 @@
 
 mod coordinator;
 mod joint_run;
+mod probe;
 mod work;
 
 use std::sync::Arc;
@@ -120,7 +121,11 @@ impl Worker {
         while let Some(mut job) = jobs.next() {
             let work = Work { resources: &self.resources, taken };
             Permit::start_batch([&mut job.permit], taken);
-            let Err(panic) = work.run_single(own.session.as_mut(), job) else { continue };
+            let ran = match job.warm_up.take() {
+                Some(warm_up) => work.run_probe(own.session.as_mut(), job, &warm_up),
+                None => work.run_single(own.session.as_mut(), job),
+            };
+            let Err(panic) = ran else { continue };
             if let Err(reason) = self.renew(own, &panic) {
                 self.reject(jobs, taken);
                 return Err(reason);

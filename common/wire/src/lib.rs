@@ -54,6 +54,7 @@ mod tensor;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod text;
+pub mod timing;
 mod trigger_kind;
 mod trust;
 mod usage;

@@ -130,6 +130,8 @@ fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
     );
     // The only gateway method that is also served over QUIC.
     constants.insert("gateway_method::REQUESTS_LIST", lineside_wire::gateway_method::REQUESTS_LIST);
+    constants.insert("timing::MODELS_PROBE", lineside_wire::timing::MODELS_PROBE);
+    constants.insert("timing::GATEWAY_PREDICTIONS", lineside_wire::timing::GATEWAY_PREDICTIONS);
     assert_eq!(named, constants.values().copied().collect());
     for row in documented {
         let (constant, _) = constants.iter().find(|(_, method)| **method == row[0]).unwrap();

@@ -106,6 +106,19 @@ pub fn warm_up(session: &mut dyn Session, warmup: &Warmup) -> Result<(), RunErro
     warm(session, warmup).map(drop)
 }
 
+/// Times a single run with the inputs of the warm-up, on a session that is warm already.
+///
+/// # Errors
+/// The model fails on every made-up input.
+pub fn time_warm_run(session: &mut dyn Session, warmup: &Warmup) -> Result<Duration, RunError> {
+    let Signature { inputs, outputs, .. } = session.signature().clone();
+    let wanted: Vec<usize> = (0..outputs.len()).collect();
+    let mut run =
+        |length| timed(session, &Shapes { inputs: inputs.clone(), warmup, length }.as_configured()?, &wanted);
+    let [usual, fallback] = LENGTHS;
+    run(usual).or_else(|error| if matches!(error, RunError::Stopped) { Err(error) } else { run(fallback) })
+}
+
 /// Warms up, and finds shapes that the model takes.
 fn warm<'a>(session: &mut dyn Session, warmup: &'a Warmup) -> Result<Shapes<'a>, RunError> {
     let signature = session.signature().clone();

@@ -127,6 +127,7 @@ impl ModelOpener {
             sequences: None,
             rules,
             run_time: None,
+            warm_up_time: None,
             options: Options::default(),
             generator: None,
             pipeline: None,

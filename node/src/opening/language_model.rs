@@ -82,6 +82,7 @@ impl ModelOpener {
             rules: BatchRules::default(),
             info,
             run_time: None,
+            warm_up_time: None,
             options: Options::default(),
             generator: Some(generator),
             pipeline: None,

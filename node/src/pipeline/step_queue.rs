@@ -72,6 +72,7 @@ impl StepQueue {
             step: None,
             cache_key: None,
             pipeline: None,
+            warm_up: None,
             arrived,
             deadline,
             reply,
