@@ -121,6 +121,7 @@ pub struct Link {
     state: Mutex<State>,
     /// For how long large responses have been arriving, in total.
     receiving_us: AtomicU64,
+    round_trip_us: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -158,6 +159,17 @@ impl Link {
     #[must_use]
     pub fn receiving_time(&self) -> Duration {
         Duration::from_micros(self.receiving_us.load(Relaxed))
+    }
+
+    /// Returns the shortest round trip of the connection that made the last small call, or zero before the first.
+    #[inline]
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.load(Relaxed))
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.round_trip_us.store(round_trip.as_micros() as u64, Relaxed);
     }
 
     /// Notes a part from the peer. The acknowledgements and the result of the next one must not wait behind responses.

@@ -389,6 +389,7 @@ impl Peer {
         } else {
             Box::pin(self.call_on_dedicated_stream(id, frame)).await
         };
+        self.link.set_round_trip(self.connection.min_rtt());
         self.outcome(response)
     }
 

@@ -178,9 +178,10 @@ impl Entry {
 }
 
 impl Lane {
-    /// Returns the rate at which the lane drains, if that was measured lately.
+    /// Returns the rate at which the lane drains, if that was measured since it was last idle.
     fn rate(&self, now: Instant) -> Option<Rate> {
-        self.meter.fresh_rate(now).map(|link| Rate(((link.0 as f64 * (1.0 - self.yielded)) as u64).max(1)))
+        let link = self.meter.confirmed_rate(now).filter(|_| !self.entries.is_empty())?;
+        Some(Rate(((link.0 as f64 * (1.0 - self.yielded)) as u64).max(1)))
     }
 
     fn begun(&self) -> impl Iterator<Item = (&Ticket, &Entry)> {
@@ -203,9 +204,8 @@ impl Queue {
         let lane = &self.lanes[ticket.lane];
         let ahead = lane.ahead_of(ticket);
         let measured = lane.rate(now);
-        // A part is not risked to find out whether an old rate still holds.
-        let of_link = if demand.is_line { self.meter.rate() } else { self.meter.fresh_rate(now) };
-        let time = measured.or(of_link).unwrap_or(Rate::GIGABIT).time_for(ahead + demand.bytes);
+        // No request is risked to find out whether an old rate still holds: the balancer sends a probe for that.
+        let time = measured.or(self.meter.rate()).unwrap_or(Rate::GIGABIT).time_for(ahead + demand.bytes);
         // An idle lane takes any request, which corrects a wrong rate.
         let may_reject = measured.is_some() && ahead > 0;
         let queued_calls = self.lanes[..PARTIAL].iter().map(|lane| lane.entries.len() as u64).sum();
@@ -225,7 +225,11 @@ impl Queue {
         if entry.demand.is_line {
             self.last_part_at = Some(entry.enqueued_at);
         }
-        self.lanes[ticket.lane].entries.insert(ticket, entry);
+        let lane = &mut self.lanes[ticket.lane];
+        if lane.entries.is_empty() {
+            lane.meter.resume(entry.enqueued_at);
+        }
+        lane.entries.insert(ticket, entry);
         ticket
     }
 

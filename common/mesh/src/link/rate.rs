@@ -14,8 +14,11 @@ const SAMPLES_MAX: usize = 8;
 /// Fewer bytes measure the round trip rather than the rate.
 pub(super) const FIRST_BYTES_MIN: u64 = 256 << 10;
 
-/// How long a rate is believed without a transfer. A link that is avoided for its rate is then tried again.
+/// How long samples are kept without a transfer.
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(30);
+
+/// After a pause of this length, the rate rejects nothing until new transfers have confirmed or corrected it.
+const IDLE_AFTER: Duration = Duration::from_millis(200);
 
 /// A rate in bytes per second, above 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +48,8 @@ pub(super) struct RateMeter {
     delivered_at: Option<Instant>,
     /// When bytes last arrived that were not measured.
     skipped_at: Option<Instant>,
+    /// What was delivered since the link was idle, while that is too little to tell its rate.
+    since_idle: Option<Sample>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,8 +75,19 @@ impl RateMeter {
             self.samples.clear();
             self.current = Sample::default();
         }
+        self.resume(since);
         let since = self.delivered_at.replace(now).max(self.skipped_at).map_or(since, |last| last.max(since));
-        self.current = self.current.plus(Sample { bytes: bytes as u64, time: now - since });
+        let delivered = Sample { bytes: bytes as u64, time: now - since };
+        self.current = self.current.plus(delivered);
+        if let Some(resumed) = self.since_idle.take().map(|sample| sample.plus(delivered)) {
+            if resumed.bytes < FIRST_BYTES_MIN && resumed.time < SAMPLE_TIME {
+                self.since_idle = Some(resumed);
+            } else if self.rate.is_some_and(|rate| rate.0 + rate.0 / 4 < resumed.rate().0) {
+                // The link has become faster while it was idle. Three copies outvote a pause that follows at once.
+                (self.samples, self.current) = ([resumed; 3].into(), Sample::default());
+                self.rate = Some(resumed.rate());
+            }
+        }
         // The first acknowledgements of a connection can be slow, and must not decide alone.
         if self.samples.is_empty() && self.current.bytes < FIRST_BYTES_MIN {
             return;
@@ -79,14 +95,24 @@ impl RateMeter {
         if self.current.time >= SAMPLE_TIME || self.current.bytes >= SAMPLE_BYTES {
             self.samples.truncate(SAMPLES_MAX - 1);
             self.samples.push_front(std::mem::take(&mut self.current));
-            // Two samples in a row at under half the rate are no pause: the link has become slower.
+            // Two samples in a row at under half or over twice the rate are no pause or burst: the link has changed.
             let is_slower = |sample: &Sample| self.rate.is_some_and(|rate| sample.rate().0 < rate.0 / 2);
-            if self.samples.iter().take(2).all(is_slower) {
+            let is_faster = |sample: &Sample| self.rate.is_some_and(|rate| rate.0 < sample.rate().0 / 2);
+            let newest = || self.samples.iter().take(2);
+            if newest().all(is_slower) || newest().all(is_faster) {
                 self.samples.truncate(2);
             }
             self.rate = Some(self.trimmed_mean());
         } else if self.samples.is_empty() {
             self.rate = Some(self.current.rate());
+        }
+    }
+
+    /// Notes that the link has work from `now` on, possibly after being idle.
+    pub(super) fn resume(&mut self, now: Instant) {
+        // Bytes that were skipped have confirmed nothing.
+        if self.delivered_at.is_some_and(|at| at + IDLE_AFTER <= now) {
+            self.since_idle = Some(Sample::default());
         }
     }
 
@@ -102,6 +128,11 @@ impl RateMeter {
 
     pub(super) fn fresh_rate(&self, now: Instant) -> Option<Rate> {
         self.rate.filter(|_| self.has_delivered_within(FRESH_FOR, now))
+    }
+
+    /// Returns the rate if it was measured since the link was last idle. Only such a rate may reject a call.
+    pub(super) fn confirmed_rate(&self, now: Instant) -> Option<Rate> {
+        self.fresh_rate(now).filter(|_| self.since_idle.is_none())
     }
 
     pub(super) fn delivered_at(&self) -> Option<Instant> {

@@ -61,8 +61,8 @@ pub(super) struct Responses {
 impl Responses {
     /// Extends the forecast of a request by its response. The two directions drain at the same time.
     pub(super) fn extend(&self, request: Forecast, demand: &Demand, now: Instant) -> Forecast {
-        let measured = self.arrivals.meter.fresh_rate(now);
-        let rate = measured.unwrap_or(Rate::GIGABIT);
+        let measured = self.arrivals.meter.confirmed_rate(now);
+        let rate = self.arrivals.meter.rate().unwrap_or(Rate::GIGABIT);
         let wait = rate.time_for(if demand.is_line { 0 } else { self.expected });
         let time = request.time.max(wait) + rate.time_for(demand.response_bytes);
         let may_reject =

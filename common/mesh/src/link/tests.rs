@@ -247,13 +247,47 @@ fn an_idle_link_takes_any_request_which_corrects_its_rate() {
 }
 
 #[test]
-fn an_old_rate_no_longer_repels_requests_but_still_repels_parts() {
-    let cable = Cable::new(Rate::FAST_ETHERNET);
-    let time = |is_line, after| {
-        let demand = Demand { bytes: IMAGE, is_line, ..Demand::default() };
-        cable.queue.forecast(&demand, cable.now + after).time.as_millis() / 10
-    };
-    assert_eq!([time(false, ms(0)), time(false, rate::FRESH_FOR), time(true, rate::FRESH_FOR)], [42, 4, 42]);
+fn an_old_rate_repels_requests_until_one_probe_corrects_it() {
+    for idle in [ms(300), rate::FRESH_FOR] {
+        let mut cable = Cable::new(Rate(1_175_000));
+        cable.rate = Rate::GIGABIT;
+        cable.pass(idle);
+        let time = |cable: &Cable| {
+            cable.queue.forecast(&Demand { bytes: IMAGE, ..Demand::default() }, cable.now).time
+        };
+        assert!(ms(4_000) < time(&cable));
+        let probe = cable.send(lineside_wire::timing::LINK_PROBE_BYTES, 0).unwrap();
+        cable.until_delivered(probe);
+        assert!(time(&cable) < ms(60), "{:?}", time(&cable));
+    }
+}
+
+#[test]
+fn a_rate_from_before_the_link_was_idle_rejects_nothing() {
+    for (divisor, idle) in [(25, ms(5_000)), (25, ms(300)), (2, ms(5_000))] {
+        let mut cable = Cable::new(Rate(Rate::FAST_ETHERNET.0 / divisor));
+        (cable.rate, cable.late) = (Rate::FAST_ETHERNET, 0);
+        cable.pass(idle);
+        // A gateway's burst begins with uploads that it forwards.
+        let partial = cable.open(TENSOR).unwrap();
+        cable.stream(partial, 10_000, 10);
+        for _ in 0..150 {
+            assert!(cable.send(TENSOR, 0).is_some(), "after 1/{divisor} of the rate and {idle:?}");
+            cable.pass(ms(1));
+        }
+        cable.pass(TIMEOUT);
+        assert_eq!((cable.delivered.len(), cable.late), (150, 0));
+    }
+}
+
+#[test]
+fn one_pause_after_a_burst_on_an_idle_link_does_not_set_its_rate() {
+    let (mut meter, start) = (rate::RateMeter::default(), Instant::now());
+    meter.record(IMAGE, start, start + Rate::FAST_ETHERNET.time_for(IMAGE));
+    let resumed = start + TIMEOUT;
+    meter.record(TENSOR, resumed, resumed + ms(20));
+    meter.record(16 << 10, resumed, resumed + ms(720));
+    assert!(Rate::FAST_ETHERNET <= meter.rate().unwrap());
 }
 
 #[test]
