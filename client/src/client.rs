@@ -86,6 +86,8 @@ impl Client {
         let shared = Shared::connect(identity.credentials(), seeds).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&shared).refresh_members());
+        let pool = shared.pool.clone();
+        tasks.spawn(async move { pool.probe().await });
         tasks.spawn(trust_agent::run(Arc::clone(&shared), identity.clone()));
         if let Some(mut cache) = cache {
             // The first write is awaited, because a short program could exit before a task gets to it.

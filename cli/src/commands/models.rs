@@ -17,10 +17,15 @@ mod versions;
 
 pub(crate) use list::size;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use lineside_client::{Client, Roster};
+use lineside_client::{Client, Roster, Standing};
 use lineside_util::spelling;
-use lineside_wire::{ModelName, method};
+use lineside_wire::{
+    ModelName, ModelParams, method,
+    timing::{GATEWAY_PREDICTIONS, PredictedTime, PredictionsResult},
+};
 
 use super::{
     connect::{ConnectArgs, members},
@@ -32,6 +37,12 @@ use crate::{
 };
 
 pub(crate) use list::specs;
+
+/// The most gateways whose predictions are shown, each as a line for every node.
+const PREDICTING_GATEWAYS_MAX: usize = 4;
+
+/// How long the list waits for a gateway's predictions.
+const PREDICTIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `lineside models`.
 #[derive(Debug, Args)]
@@ -142,7 +153,8 @@ fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Fo
     connect.run(async move |client| {
         let list = members(client).await?;
         let placement = name.as_ref().map(|name| copies::placement(&list.members, name)).unwrap_or_default();
-        let mut models = list::models_of(&Roster::new(list));
+        let roster = Roster::new(list);
+        let mut models = list::models_of(&roster);
         list::add_routed(&mut models, client.models().await.unwrap_or_default());
         // `list` is not a subcommand, which would hide a model of that name.
         let name =
@@ -153,6 +165,7 @@ fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Fo
                 let what = format!("no node has the model {name}");
                 return Err(Failure::new(Exit::Failure, what, "", "`lineside models` lists the models"));
             }
+            list::add_times(&mut models, &predicted_times(client, &roster, name).await);
         }
         match output {
             Format::Json => output::json(&models)?,
@@ -170,6 +183,19 @@ fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Fo
         }
         Ok(Exit::Ok)
     })
+}
+
+/// Returns the times that each gateway predicts for a model, with the gateway's name.
+async fn predicted_times(client: &Client, roster: &Roster, name: &ModelName) -> Vec<(String, PredictedTime)> {
+    let params = ModelParams { model: name.clone(), version: None };
+    let gateways = roster.gateways().into_iter().filter(|gateway| gateway.standing == Standing::Alive);
+    let asked = gateways.take(PREDICTING_GATEWAYS_MAX).map(async |gateway| {
+        let asked = client.ask_member::<_, PredictionsResult>(gateway.node, GATEWAY_PREDICTIONS, &params);
+        // A gateway of an earlier release predicts nothing, and one that hangs must not hold up the list.
+        let result = tokio::time::timeout(PREDICTIONS_TIMEOUT, asked).await.ok().and_then(Result::ok);
+        result.unwrap_or_default().times.into_iter().map(move |time| (gateway.name.to_string(), time))
+    });
+    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// The report of the serving version, if one model is shown and it was taught.

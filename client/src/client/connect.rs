@@ -248,6 +248,7 @@ impl Shared {
         let has_gateway = gateways.iter().any(|gateway| gateway.standing.is_present() && !gateway.draining);
         let candidates = if has_gateway { with_fallback(gateways, roster.nodes()) } else { roster.nodes() };
         self.pool.balancer().update(candidates, Instant::now().into_std());
+        self.pool.balancer().describe_models(&roster);
         let previous = self.roster.swap(Arc::new(roster));
         self.updated.notify_one();
         if previous.rows().is_empty() {

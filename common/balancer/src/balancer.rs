@@ -9,8 +9,9 @@
 //!                           └─twice as long─failure─┘
 //! ```
 //!
-//! `choose.rs` applies the policy, and `outlier.rs` ejects peers that perform worse than the others. In addition, a
-//! broken call ejects its peer at once, and so do several consecutive errors or timeouts.
+//! `score.rs` predicts a call's time on each peer, `choose.rs` applies the policy, and `probes.rs` renews the estimates
+//! of peers that get no calls. `outlier.rs` ejects peers that perform worse than the others. In addition, a broken call
+//! ejects its peer at once, and so do several consecutive errors or timeouts.
 //!
 //! A peer is a *last resort*, leased only when no other is left, if it has never responded or reported its load, was
 //! recently busy or timed out, is at its concurrency limit, is silent while calls wait, or is suspect in the member
@@ -23,13 +24,21 @@
 //! A call of a session goes to the peer that holds its state, regardless of load ([`Balancer::lease_of_session`]).
 
 mod affinity;
+mod atomic_f32;
 mod booking;
 mod choose;
+mod entry;
+mod expiry;
 mod lease;
 mod models;
 mod outlier;
 mod peer;
+mod probes;
+mod replica;
+mod run;
+mod score;
 mod settings;
+mod sizes;
 mod statistics;
 #[cfg(test)]
 mod tests;
@@ -46,14 +55,22 @@ use std::{
 
 use arc_swap::ArcSwap;
 use lineside_util::backoff;
-use lineside_wire::{ModelName, ModelVersion, NodeId};
+use lineside_wire::{ModelName, ModelVersion, NodeId, timing::PredictedTime};
 
-use crate::candidate::{Candidate, Fit, Serves, Wanted};
+use crate::{
+    Predictions, Roster,
+    candidate::{Candidate, Fit, Serves, Wanted},
+};
 pub(crate) use booking::Booking;
-pub(crate) use choose::Forecasts;
 use choose::{Algorithm, Choice, PickContext};
-use models::Models;
+use entry::Entry;
+use models::{ModelLatency, Models};
 use peer::{Peer, Sample};
+use probes::{CALLS_PER_PROBE, ProbeRule};
+pub(crate) use probes::{ModelProbe, Probe, ProbeOutcome};
+use run::Run;
+pub(crate) use score::CallShape;
+pub(crate) use sizes::SizeClass;
 
 pub use lease::{Lease, NoLease, Outcome};
 pub use settings::{Balancing, Policy};
@@ -93,21 +110,14 @@ pub struct Balancer {
     rng_state: AtomicU64,
     /// The clock of the round-robin scheduler. It advances with each lease.
     virtual_time: AtomicU64,
-    /// The median of the service times that peers report, in microseconds.
-    median_us: AtomicU64,
+    /// The sequence number of the last lease that was a probe.
+    last_probe: AtomicU64,
     /// When outlier detection last ran.
     swept_at: AtomicU64,
     /// The number of leases that overrode an ejection.
     panic_leases: AtomicU64,
     /// When a lease last overrode an ejection.
     panicked_at: AtomicU64,
-}
-
-/// A peer's description, which each update replaces, and its state, which outlives updates.
-#[derive(Clone, Debug)]
-struct Entry {
-    candidate: Candidate,
-    peer: Arc<Peer>,
 }
 
 /// How the peer for an attempt is selected.
@@ -141,7 +151,7 @@ impl Balancer {
             leases: AtomicU64::new(0),
             rng_state: AtomicU64::new(rng.next_u64()),
             virtual_time: AtomicU64::new(0),
-            median_us: AtomicU64::new(0),
+            last_probe: AtomicU64::new(0),
             swept_at: AtomicU64::new(0),
             panic_leases: AtomicU64::new(0),
             panicked_at: AtomicU64::new(0),
@@ -195,11 +205,20 @@ impl Balancer {
                     peer.begin_slow_start(now);
                 }
             }
-            Entry { candidate, peer }
+            // What was measured before an outage or a restart may no longer hold.
+            Entry::new(candidate, peer, previous.copied().filter(|_| !is_new_process && !is_back))
         });
-        let entries: Vec<_> = entries.collect();
-        self.update_median(&entries);
-        self.entries.store(Arc::new(entries));
+        self.entries.store(Arc::new(entries.collect()));
+    }
+
+    /// Learns what a [`Candidate`] does not say about its models, such as their sessions. Call it after each
+    /// [`Self::update`], with the roster that the candidates came from.
+    pub fn describe_models(&self, roster: &Roster) {
+        let members = roster.rows().iter().filter_map(|row| Some((row.node, row.member.as_ref()?)));
+        let members: HashMap<_, _> = members.collect();
+        for entry in self.entries.load().iter() {
+            members.get(&entry.candidate.node).into_iter().for_each(|member| entry.describe(&member.models));
+        }
     }
 
     /// Leases the peer that the policy picks among those that offer `wanted` and are not in `tried`.
@@ -222,7 +241,7 @@ impl Balancer {
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_preferring_local(|| None, affinity, wanted, tried, None, now)
+        self.lease_preferring_local(|| None, affinity, wanted, tried, CallShape::default(), now)
     }
 
     /// Leases like [`Self::lease_for`], but prefers the idle in-process node that `idle_local` returns, if any.
@@ -232,14 +251,14 @@ impl Balancer {
         affinity: Option<&str>,
         wanted: Wanted<'_>,
         tried: &[NodeId],
-        links: Forecasts<'_>,
+        call: CallShape<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let entries = self.entries.load();
         // With a single peer, the lookup could not change the result.
         let idle_local = if entries.len() > 1 { idle_local() } else { None };
         let selection = Selection::ByPolicy { skip_full: false, heard_since: 0, affinity, idle_local };
-        self.lease_among(&entries, wanted, tried, selection, links, now)
+        self.lease_among(&entries, wanted, tried, selection, call, now)
     }
 
     /// Leases the least loaded peer for a call with line priority, whatever the policy.
@@ -250,10 +269,10 @@ impl Balancer {
         idle_local: Option<NodeId>,
         wanted: Wanted<'_>,
         tried: &[NodeId],
-        links: Forecasts<'_>,
+        call: CallShape<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_among(&self.entries.load(), wanted, tried, Selection::ForLine { idle_local }, links, now)
+        self.lease_among(&self.entries.load(), wanted, tried, Selection::ForLine { idle_local }, call, now)
     }
 
     /// Leases the owner of `session` among the peers that offer `wanted` and are not in `tried`.
@@ -271,7 +290,19 @@ impl Balancer {
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_among(&self.entries.load(), wanted, tried, Selection::BySession(session), None, now)
+        self.lease_owner(session, wanted, tried, CallShape::default(), now)
+    }
+
+    /// Leases like [`Self::lease_of_session`], for a call of a known size.
+    pub(crate) fn lease_owner(
+        &self,
+        session: &str,
+        wanted: Wanted<'_>,
+        tried: &[NodeId],
+        call: CallShape<'_>,
+        now: Instant,
+    ) -> Result<Lease, NoLease> {
+        self.lease_among(&self.entries.load(), wanted, tried, Selection::BySession(session), call, now)
     }
 
     /// Leases `node`, if it can take the call and its load is below `calls_max`.
@@ -280,18 +311,19 @@ impl Balancer {
         node: NodeId,
         calls_max: u32,
         wanted: Wanted<'_>,
+        call: CallShape<'_>,
         now: Instant,
     ) -> Option<Lease> {
         let now = self.timestamp(now);
         let entries = self.entries.load();
         let entry = entries.iter().find(|entry| entry.candidate.node == node)?;
-        let Entry { candidate, peer } = entry;
+        let Entry { candidate, peer, .. } = entry;
         let has_room =
             !peer.is_excluded(now) && !peer.counts_as_full(now) && peer.load(now) < calls_max.into();
         let fits = candidate.accepts_calls() && candidate.fit(wanted) == Fit::Ready;
         (fits && has_room && peer.try_acquire(false, now)).then(|| {
-            let choice = Choice { entry, on_probation: false, in_panic: false, pass: 0, time_step: 0 };
-            self.grant(choice, wanted, now)
+            let (context, model) = self.pick_context(&entries, wanted, call, now);
+            self.grant(&Choice::of(entry, false, &context), &context, model)
         })
     }
 
@@ -316,12 +348,12 @@ impl Balancer {
         &self,
         wanted: Wanted<'_>,
         tried: &[NodeId],
-        links: Forecasts<'_>,
+        call: CallShape<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let selection =
             Selection::ByPolicy { skip_full: true, heard_since: 0, affinity: None, idle_local: None };
-        self.lease_among(&self.entries.load(), wanted, tried, selection, links, now)
+        self.lease_among(&self.entries.load(), wanted, tried, selection, call, now)
     }
 
     /// Leases like [`Self::lease_not_full`], among the peers that have responded since `since`.
@@ -330,21 +362,23 @@ impl Balancer {
         since: Instant,
         wanted: Wanted<'_>,
         tried: &[NodeId],
-        links: Forecasts<'_>,
+        call: CallShape<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let heard_since = self.timestamp(since);
         let selection =
             Selection::ByPolicy { skip_full: true, heard_since, affinity: None, idle_local: None };
-        self.lease_among(&self.entries.load(), wanted, tried, selection, links, now)
+        self.lease_among(&self.entries.load(), wanted, tried, selection, call, now)
     }
 
     /// Returns whether any peer outside `tried` could be leased.
     pub(crate) fn has_untried(&self, tried: &[NodeId], now: Instant) -> bool {
         let selection =
             Selection::ByPolicy { skip_full: false, heard_since: 0, affinity: None, idle_local: None };
-        self.choose(&self.entries.load(), Wanted::Anything, tried, selection, None, self.timestamp(now))
-            .is_some()
+        let entries = self.entries.load();
+        let (mut context, _) =
+            self.pick_context(&entries, Wanted::Anything, CallShape::default(), self.timestamp(now));
+        self.choose(&entries, tried, selection, &mut context).is_some()
     }
 
     /// Picks a peer and acquires it. Every lease but that of a named peer goes through here.
@@ -354,12 +388,21 @@ impl Balancer {
         wanted: Wanted<'_>,
         tried: &[NodeId],
         selection: Selection<'_>,
-        links: Forecasts<'_>,
+        call: CallShape<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let now = self.timestamp(now);
+        let (mut context, model) = self.pick_context(entries, wanted, call, now);
+        let skips_peers =
+            !tried.is_empty() || matches!(selection, Selection::ByPolicy { skip_full: true, .. });
+        if !skips_peers
+            && let Some(choice) = &Choice::only(entries, &context)
+            && choice.peer.entry.peer.try_acquire(false, now)
+        {
+            return Ok(self.grant(choice, &context, model));
+        }
         loop {
-            let Some(choice) = self.choose(entries, wanted, tried, selection, links, now) else {
+            let Some(choice) = self.choose(entries, tried, selection, &mut context) else {
                 let excluded = match selection {
                     Selection::ByPolicy { .. } | Selection::ForLine { .. } => None,
                     Selection::BySession(_) => affinity::excluded(entries, wanted, tried, now),
@@ -372,97 +415,116 @@ impl Balancer {
                 ));
             };
             // Fails if another thread has just taken the single probe of a probation. Then pick again.
-            if choice.entry.peer.try_acquire(choice.on_probation, now) {
-                return Ok(self.grant(choice, wanted, now));
+            if choice.peer.entry.peer.try_acquire(choice.on_probation, now) {
+                return Ok(self.grant(&choice, &context, model));
             }
         }
     }
 
-    /// Picks a peer without acquiring it.
+    /// Picks a peer without acquiring it, and completes `context` for that.
     fn choose<'a>(
         &self,
         entries: &'a [Entry],
-        wanted: Wanted<'_>,
         tried: &[NodeId],
         selection: Selection<'_>,
-        links: Forecasts<'_>,
-        now: u64,
+        context: &mut PickContext<'_>,
     ) -> Option<Choice<'a>> {
+        let now = context.now;
         let (skip_full, heard_since, affinity, idle_local) = match selection {
             Selection::ByPolicy { skip_full, heard_since, affinity, idle_local } => {
                 (skip_full, heard_since, affinity, idle_local)
             }
             Selection::ForLine { idle_local } => (false, 0, None, idle_local),
             Selection::BySession(session) => {
-                let (entry, on_probation) = affinity::choose(entries, session, wanted, tried, now)?;
-                return Some(Choice { entry, on_probation, in_panic: false, pass: 0, time_step: 0 });
+                let (entry, on_probation) = affinity::choose(entries, session, context.wanted, tried, now)?;
+                return Some(Choice::of(entry, on_probation, context));
             }
         };
         let Balancing { policy, slow_start, .. } = self.settings();
         let is_line = matches!(selection, Selection::ForLine { .. });
         let policy = if is_line { Policy::LeastLoad } else { policy };
-        let algorithm = Algorithm::of(policy, affinity, idle_local, || self.next_random());
+        context.algorithm = Algorithm::of(policy, affinity, || self.next_random());
+        context.slow_start = micros(slow_start);
+        context.idle_local = idle_local.filter(|_| matches!(context.algorithm, Algorithm::LeastLoad));
+        // A call that was already attempted is not risked as a probe.
+        let may_risk = tried.is_empty() && affinity.is_none();
+        let has_budget = self.last_probe.load(Relaxed) + CALLS_PER_PROBE <= self.leases.load(Relaxed);
+        context.probe_rule =
+            ProbeRule { is_ordinary: may_risk && !is_line, may_probe: may_risk && has_budget };
         let skip = |entry: &Entry, queued_calls| {
             tried.contains(&entry.candidate.node)
                 || (skip_full && entry.peer.counts_as_full_without(queued_calls, now))
                 || entry.peer.heard_at() < heard_since
         };
-        // A call that was already attempted is not risked as a probe.
-        let may_probe = tried.is_empty() && affinity.is_none() && !is_line;
-        choose::choose(
-            entries,
-            algorithm,
-            |candidate| candidate.fit(wanted),
-            skip,
-            may_probe,
-            links,
-            self.pick_context(entries, slow_start, now),
-        )
+        choose::choose(entries, skip, context)
     }
 
     /// Records a pick whose peer has been acquired, and builds its lease.
-    fn grant(&self, choice: Choice<'_>, wanted: Wanted<'_>, now: u64) -> Lease {
-        let Entry { candidate, peer } = choice.entry;
-        peer.set_last_leased(self.leases.fetch_add(1, Relaxed) + 1);
-        peer.advance_pass(choice.pass);
-        self.virtual_time.fetch_add(choice.time_step, Relaxed);
+    fn grant(
+        &self,
+        choice: &Choice<'_>,
+        context: &PickContext<'_>,
+        model: Option<Arc<ModelLatency>>,
+    ) -> Lease {
+        let PickContext { wanted, call, now, .. } = *context;
+        let Entry { candidate, peer, .. } = choice.peer.entry;
+        let sequence = self.leases.fetch_add(1, Relaxed) + 1;
+        peer.set_last_leased(sequence);
+        if choice.pass != 0 {
+            peer.advance_pass(choice.pass);
+            self.virtual_time.fetch_add(choice.time_step, Relaxed);
+        }
         if choice.in_panic {
             self.panic_leases.fetch_add(1, Relaxed);
             self.panicked_at.fetch_max(now, Relaxed);
         }
-        let latency = match wanted {
-            Wanted::Anything => None,
-            Wanted::Model(model, _) | Wanted::ModelWithSchema(model, _) => self.models.get_or_insert(model),
-        };
-        let node = candidate.node;
-        let address = candidate.address;
-        let peer = Arc::clone(peer);
-        let is_gateway = matches!(candidate.serves, Serves::Anything);
+        if let Some(replica) = choice.peer.replica.filter(|_| choice.is_probe) {
+            self.last_probe.store(sequence, Relaxed);
+            replica.expiry.back_off(now);
+        }
+        if choice.peer.score.transfer_us > 0.0 {
+            peer.link_expiry.renew(now);
+            peer.link_expiry.reset_backoff();
+        }
+        let predicted = choice.peer.score.shown(candidate.node);
+        peer.predicted_us.fetch_add(predicted.run_us.into(), Relaxed);
         Lease {
-            node,
-            address,
+            node: candidate.node,
+            address: candidate.address,
             leased_at: now,
-            peer,
-            is_gateway,
+            peer: Arc::clone(peer),
+            is_gateway: matches!(candidate.serves, Serves::Anything),
             has_yielded: false,
             link_delay: Duration::ZERO,
-            latency,
+            // Only a model that a peer serves gets an entry.
+            latency: model.or_else(|| self.models.get_or_insert(wanted.model()?)),
+            run: Run::begin(&choice.peer, call.size, now),
+            predictions: Predictions {
+                chosen: predicted,
+                runner_up: choice.runner_up,
+                probe: choice.is_probe,
+            },
         }
     }
 
     /// Releases a lease and records the outcome of its attempt.
     pub fn report(&self, mut lease: Lease, outcome: Outcome, now: Instant) {
         let now = self.timestamp(now);
+        if matches!(outcome, Outcome::Heard) {
+            lease.record_no_result(now);
+        }
         let peer = Arc::clone(&lease.peer);
-        let leased_at = lease.leased_at;
+        let (leased_at, predicted, explained_us) =
+            (lease.leased_at, lease.time_at_peer(), lease.run.explained_us);
         let (latency, has_yielded, link_delay) = (lease.latency.take(), lease.has_yielded, lease.link_delay);
         // Release first, because the load that the peer reported no longer includes this call.
         drop(lease);
-        let had_service_time = peer.call_us() != 0;
         match outcome {
             Outcome::Answered { load, took } => {
+                let explained_us = explained_us.or(load.map(|load| load.call_us.into())).unwrap_or(0);
+                let explained_us = explained_us.saturating_add(peer.round_trip_us());
                 let relative_latency = latency
-                    .and_then(|latency| latency.add(took.saturating_sub(link_delay)))
+                    .and_then(|latency| latency.add(took.saturating_sub(link_delay), explained_us))
                     .filter(|_| !has_yielded);
                 peer.on_success(Sample { load, took, relative_latency }, leased_at, now);
             }
@@ -480,7 +542,7 @@ impl Balancer {
                 self.eject(&peer, EjectionReason::Leaving, leased_at, now);
             }
             Outcome::Late | Outcome::Overtaken | Outcome::Abandoned => {
-                let model_p99 = latency.and_then(|latency| latency.percentile(99));
+                let model_p99 = latency.and_then(|latency| Some(latency.percentile(99)?.max(predicted)));
                 let is_overdue = peer.is_overdue(model_p99, leased_at + micros(link_delay), now);
                 // A caller that cancels early is no evidence against the peer.
                 if matches!(outcome, Outcome::Abandoned) && !is_overdue {
@@ -501,10 +563,6 @@ impl Balancer {
                 peer.on_broken(leased_at, now);
                 self.eject(&peer, EjectionReason::Broken, leased_at, now);
             }
-        }
-        // A peer's first report can move the median far, so it does not wait for the next sweep.
-        if !had_service_time && peer.call_us() != 0 {
-            self.update_median(&self.entries.load());
         }
         self.sweep(now);
     }
@@ -545,16 +603,34 @@ impl Balancer {
         self.models.get(model).and_then(|latency| latency.percentile(percent))
     }
 
-    /// Records the length of a response's payload.
-    pub(crate) fn report_response(&self, lease: &Lease, bytes: usize) {
-        if let Some(model) = &lease.latency {
-            self.models.record_response(model, bytes);
-        }
+    /// Returns the expected length of the response to a request of `bytes`, or 0 if none was ever large.
+    pub(crate) fn response_bytes(&self, model: &ModelName, bytes: usize) -> usize {
+        self.models.response_bytes(model, bytes)
     }
 
-    /// Returns the expected length of a response of `model`, or 0 if none was large.
-    pub(crate) fn response_bytes(&self, model: &ModelName) -> usize {
-        self.models.response_bytes(model)
+    /// Returns the length of the model's last request.
+    pub(crate) fn last_request_bytes(&self, model: &ModelName) -> usize {
+        self.models.get(model).map_or(0, |model| model.last_bytes.load(Relaxed) as usize)
+    }
+
+    /// Returns a call's predicted time on each node that could take it, unless no node has run its model.
+    pub(crate) fn predictions(
+        &self,
+        wanted: Wanted<'_>,
+        call: CallShape<'_>,
+        now: Instant,
+    ) -> Vec<PredictedTime> {
+        let entries = self.entries.load();
+        let (context, model) = self.pick_context(&entries, wanted, call, self.timestamp(now));
+        let is_known = model.is_some_and(|model| model.sizes.cost_us(call.size).is_some());
+        let serving = entries.iter().filter(|entry| {
+            is_known
+                && entry.candidate.accepts_calls()
+                && matches!(entry.candidate.fit(wanted), Fit::Ready | Fit::OnDemand)
+        });
+        serving
+            .map(|entry| Choice::of(entry, false, &context).peer.score.shown(entry.candidate.node))
+            .collect()
     }
 
     /// Returns a candidate's name.
@@ -574,7 +650,7 @@ impl Balancer {
         let entries = self.entries.load();
         let calls: u64 = entries.iter().map(|entry| entry.peer.counts(now).calls()).sum();
         let slow_start = micros(self.settings().slow_start);
-        let statistics = entries.iter().map(|Entry { candidate, peer }| {
+        let statistics = entries.iter().map(|Entry { candidate, peer, .. }| {
             let share = peer.counts(now).calls() * 100 / calls.max(1);
             let share = u8::try_from(share).unwrap_or(100);
             (candidate.node, PeerStatistics { share, ..peer.statistics(slow_start, now) })
@@ -586,7 +662,11 @@ impl Balancer {
     #[must_use]
     pub fn loads(&self, now: Instant) -> BTreeMap<NodeId, u64> {
         let now = self.timestamp(now);
-        self.entries.load().iter().map(|Entry { candidate, peer }| (candidate.node, peer.load(now))).collect()
+        self.entries
+            .load()
+            .iter()
+            .map(|Entry { candidate, peer, .. }| (candidate.node, peer.load(now)))
+            .collect()
     }
 
     /// Returns the state of panic mode.
@@ -622,17 +702,30 @@ impl Balancer {
         peer.set_ejected_until(now + micros(jittered), now);
     }
 
-    fn pick_context(&self, entries: &[Entry], slow_start: Duration, now: u64) -> PickContext {
+    /// Returns the context of a pick that ignores the policy, and the entry of the call's model.
+    fn pick_context<'a>(
+        &self,
+        entries: &[Entry],
+        wanted: Wanted<'a>,
+        call: CallShape<'a>,
+        now: u64,
+    ) -> (PickContext<'a>, Option<Arc<ModelLatency>>) {
+        let model = wanted.model().and_then(|model| self.models.get(model));
+        let cost_us = model.as_ref().and_then(|model| model.sizes.cost_us(call.size));
         let tickets = 100 * entries.len().max(1) as u64;
-        let median_us = self.median_us.load(Relaxed);
-        PickContext {
+        let context = PickContext {
+            algorithm: Algorithm::LeastLoad,
+            wanted,
+            call,
+            cost_us: cost_us.unwrap_or(score::DEFAULT_COST_US),
+            idle_local: None,
+            probe_rule: ProbeRule::default(),
             now,
-            median_us,
-            median_root: choose::fourth_root(median_us),
-            slow_start: micros(slow_start),
+            slow_start: 0,
             ticket: mix(self.leases.load(Relaxed).wrapping_mul(GOLDEN_GAMMA)) % tickets,
             virtual_time: self.virtual_time.load(Relaxed),
-        }
+        };
+        (context, model)
     }
 
     /// Returns a random number in `[0, 1)` from the seeded generator.

@@ -81,32 +81,65 @@ pub(crate) enum Fit {
     Unknown,
 }
 
+impl Fit {
+    /// Returns a number that is higher for a fit that is closer to serving.
+    const fn rank(self) -> u8 {
+        match self {
+            Self::Unknown => 0,
+            Self::NoSchemas => 1,
+            Self::OtherVersion => 2,
+            Self::NotReady(_) => 3,
+            Self::OnDemand => 4,
+            Self::Ready => 5,
+        }
+    }
+}
+
+impl Wanted<'_> {
+    pub(crate) const fn model(&self) -> Option<&ModelName> {
+        match self {
+            Self::Anything => None,
+            Self::Model(model, _) | Self::ModelWithSchema(model, _) => Some(model),
+        }
+    }
+}
+
 impl Candidate {
     /// Returns the best fit among the peer's versions of the wanted model. A gateway fits every call.
     pub(crate) fn fit(&self, wanted: Wanted<'_>) -> Fit {
+        self.find(wanted).0
+    }
+
+    /// Returns the best fit, and the position of its version in [`Self::models`]. Of equal fits, the last counts.
+    pub(crate) fn find(&self, wanted: Wanted<'_>) -> (Fit, Option<usize>) {
         let (name, version, has_schema) = match wanted {
-            Wanted::Anything => return Fit::Ready,
+            Wanted::Anything => return (Fit::Ready, None),
             Wanted::Model(name, version) => (name, version, false),
             Wanted::ModelWithSchema(name, version) => (name, version, true),
         };
-        let Serves::Models(models) = &self.serves else { return Fit::Ready };
-        let mut fit = Fit::Unknown;
-        for served in models.iter().filter(|served| served.name == *name) {
-            if has_schema && !served.keeps_schemas {
-                fit = if fit == Fit::Unknown { Fit::NoSchemas } else { fit };
-                continue;
-            }
-            let is_other_version = version.is_some_and(|version| version != served.version);
-            fit = match served.state {
-                _ if is_other_version && matches!(fit, Fit::Unknown | Fit::NoSchemas) => Fit::OtherVersion,
-                _ if is_other_version => continue,
-                ModelState::Ready => return Fit::Ready,
+        let Serves::Models(models) = &self.serves else { return (Fit::Ready, None) };
+        let mut best = (Fit::Unknown, None);
+        for (index, served) in models.iter().enumerate().filter(|(_, served)| served.name == *name) {
+            let fit = match served.state {
+                _ if has_schema && !served.keeps_schemas => Fit::NoSchemas,
+                _ if version.is_some_and(|version| version != served.version) => Fit::OtherVersion,
+                ModelState::Ready => Fit::Ready,
                 _ if served.on_demand => Fit::OnDemand,
-                _ if fit == Fit::OnDemand => continue,
                 state => Fit::NotReady(state),
             };
+            if best.0.rank() <= fit.rank() {
+                best = (fit, Some(index));
+            }
         }
-        fit
+        best
+    }
+
+    /// Returns a node's models. A gateway has none.
+    pub(crate) fn models(&self) -> &[Served] {
+        match &self.serves {
+            Serves::Anything => &[],
+            Serves::Models(models) => models,
+        }
     }
 
     /// Returns whether the peer accepts new calls for any model.

@@ -103,6 +103,8 @@ pub(crate) struct History {
     busy: usize,
     /// The shortest retry hint of the busy peers.
     retry_after: Option<Duration>,
+    /// The last rejection by a node's link. It says more than that the node is busy.
+    link_full: Option<Box<CallError>>,
     /// Attempts at peers without the model.
     not_found: usize,
     /// Why peers were unavailable, for at most [`REASONS_MAX`] of them.
@@ -129,6 +131,7 @@ impl History {
             crashes: 0,
             busy: 0,
             retry_after: None,
+            link_full: None,
             not_found: 0,
             reasons: Vec::new(),
             reasons_omitted: 0,
@@ -198,6 +201,15 @@ impl History {
         let kind = AttemptFailure::of(&failure);
         let outcome = kind.outcome(&failure);
         (outcome, self.decide(kind, failure, has_concurrent, left, jitter))
+    }
+
+    /// Records an attempt that its link has rejected, unsent. The balancer gets no report of it.
+    pub(crate) fn on_link_full(&mut self, failure: CallFailure, is_gateway: bool) -> Next {
+        // A client's program knows overload as `AllBusy`.
+        if !is_gateway {
+            self.link_full = Some(Box::new(call_error(failure.clone(), self.attempts)));
+        }
+        self.decide(AttemptFailure::of(&failure), failure, false, Duration::ZERO, 0.0)
     }
 
     fn decide(
@@ -321,6 +333,9 @@ impl History {
         let model = params.model.clone();
         if let Some(error) = self.model_failed.take().or_else(|| self.broken.take()) {
             return with_attempts(error, self.attempts);
+        }
+        if let Some(error) = self.link_full.take() {
+            return with_attempts(*error, self.attempts);
         }
         if self.busy > 0 {
             let retry_after = self.retry_after.unwrap_or(RETRY_AFTER);

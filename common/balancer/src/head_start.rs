@@ -7,7 +7,7 @@ use std::{fmt, ops::Range};
 
 use bytes::Bytes;
 use lineside_mesh::{Mesh, Outbound, PartialCall};
-use lineside_wire::{CallContext, InferParams, NodeId, line::LineParams, method};
+use lineside_wire::{CallContext, InferParams, NodeId, line::LineParams, method, timing::PredictedTime};
 use tokio::time::Instant;
 
 use crate::{balancer::Booking, call::InferCall};
@@ -16,6 +16,7 @@ use crate::{balancer::Booking, call::InferCall};
 pub struct HeadStart {
     predicted: InferCall,
     pub(crate) node: NodeId,
+    pub(crate) runner_up: Option<PredictedTime>,
     /// `None` for the node in this process, which needs no head start.
     mesh: Option<Mesh>,
     /// `None` once it is given up.
@@ -25,7 +26,14 @@ pub struct HeadStart {
 
 impl HeadStart {
     pub(crate) const fn new(predicted: InferCall, booking: Booking, mesh: Option<Mesh>) -> Self {
-        Self { predicted, node: booking.to.node, mesh, booking: Some(booking), partial: None }
+        Self {
+            predicted,
+            node: booking.to.node,
+            runner_up: booking.runner_up,
+            mesh,
+            booking: Some(booking),
+            partial: None,
+        }
     }
 
     /// Sends the payload's first `available` bytes, and has `read` supply each range of them.

@@ -12,8 +12,9 @@
 //!                  └─ attempt ────────> Transport ──QUIC──> peer
 //! ```
 //!
-//! Start reading at [`Pool::infer`]. The [`Pool`] does the I/O and reads the clock. The [`Balancer`], the [`Budget`]
-//! and the `failover` module only decide, and take the time as an argument.
+//! A gateway enters at [`Pool::infer_tracked`], after [`Pool::head_start`] for a large upload, and a client at
+//! [`Pool::infer`]. Both lead to `pool/race.rs`. The [`Pool`] does the I/O and reads the clock. The [`Balancer`], the
+//! [`Budget`] and the `failover` module only decide, and take the time as an argument.
 //!
 //! A *call* consists of one or more *attempts*, three at most by default ([`Tries`]). Each attempt holds a [`Lease`] on
 //! a *peer* and ends with an [`Outcome`]. An attempt that ran nothing is *rerouted* at once. One that may have run is
@@ -26,7 +27,12 @@
 //! |---|---|
 //! | Peer | A node or gateway that can be called. A [`Candidate`] is its description in the member list |
 //! | Slots | The number of calls that a peer can run at once |
-//! | Service time | How long one call occupies one slot, as the peer reports it (`call_us`) |
+//! | Replica | One version of a model on one node, with its own speed and its own limit on concurrent runs |
+//! | Score | A call's predicted time on a peer: link, wait and run ([`Predictions`]) |
+//! | Cost, slowness | The run time of a request's size, and a replica's multiple of it |
+//! | Probe | A warm-up run, a bounded transfer or a call that renews an expired estimate ([`Pool::probe`]) |
+//! | Demand, forecast | What a large call needs of a link, and what the link would do with it |
+//! | Booking | The peer picked for a call whose payload is still arriving, which gets a [`HeadStart`] |
 //! | Session | A series of calls that share state on one node |
 //! | Broken | A call that may have run, but whose response is lost |
 //! | Busy | The response of a peer that rejects a call for lack of capacity |
@@ -40,9 +46,9 @@
 //!
 //! # Algorithms
 //!
-//! - **Weighted least connections** is the default [`Policy`]. Unlike Envoy's least request, it scans all peers, adds
-//!   the load that they report from other callers, and weights by their reported service time. An idle node in the same
-//!   process ([`OwnNode`]) is preferred. A large call adds its time on each peer's link.
+//! - **Shortest expected delay** is the default [`Policy`]: least connections, weighted by measured speed. Unlike
+//!   IPVS's `sed`, it knows each model's time on each node, the request's size and the link, and adds the load that
+//!   peers report from other callers. Scores within the noise tie, and an idle [`OwnNode`] wins a tie.
 //! - **Round robin**, plain or weighted, uses stride scheduling. A peer accumulates no credit, and at most four strides
 //!   of debt.
 //! - **Power of two choices** samples peers in proportion to their throughput rather than uniformly.
@@ -101,5 +107,5 @@ pub use own_node::OwnNode;
 pub use pool::{AskError, Pool, Tries};
 pub use roster::{Roster, standing};
 pub use text::{TextCall, TextStream};
-pub use transit::Transit;
+pub use transit::{Predictions, Transit};
 pub use transport::Transport;

@@ -15,7 +15,8 @@ pub trait OwnNode: Debug + Send + Sync + 'static {
     /// Returns the node's id.
     fn node(&self) -> NodeId;
 
-    /// Returns whether the node could run this model at once. Runs for every call, and must be cheap.
+    /// Returns whether the node could run this model at once, so that it wins a tie. Runs for every call, and must be
+    /// cheap.
     fn is_idle(&self, model: &ModelName, version: Option<ModelVersion>) -> bool;
 
     /// Starts an inference with the timeout in `context`, or returns `None` to have the call sent over the network.

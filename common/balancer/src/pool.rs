@@ -6,6 +6,7 @@
 mod ask;
 mod in_flight;
 mod link_watch;
+mod probe;
 mod race;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::{
     Balancer, Budget, Outcome, TryCounts, Wanted,
-    balancer::{Forecasts, Lease, NoLease},
+    balancer::{CallShape, Lease, NoLease, SizeClass},
     call::{CallError, InferCall, InferReply},
     failover::{ATTEMPTS_MAX, History},
     head_start::HeadStart,
@@ -135,9 +136,10 @@ impl Pool<Mesh> {
         let now = Instant::now();
         let demand = self.demand(&predicted, transit.caller, now);
         let history = History::new(&predicted.context, self.tries.attempts_max);
-        let booking = self.with_forecasts(demand.as_deref(), now, |links| {
-            self.balancer.book(links?, |links| self.lease(&predicted, &history, false, links, now).ok())
+        let lease = self.with_call_shape(&predicted, Some(&*demand?), now, |shape| {
+            self.lease(&predicted, &history, false, CallShape { is_booking: true, ..shape }, now).ok()
         })?;
+        let booking = self.balancer.book(&lease)?;
         let is_remote = self.own_node.as_ref().is_none_or(|own| own.node() != booking.to.node);
         Some(HeadStart::new(predicted, booking, is_remote.then(|| self.transport.clone())))
     }
@@ -151,7 +153,7 @@ impl<T: Transport> Pool<T> {
         Self { transport, balancer, budget, tries: Tries::default(), own_node: None }
     }
 
-    /// Sets the in-process node. Calls to it bypass the network, and it is preferred while it can run a call at once.
+    /// Sets the in-process node. Calls to it bypass the network, and it wins a tie while it can run a call at once.
     #[must_use]
     pub fn with_own_node(mut self, own_node: Option<Arc<dyn OwnNode>>) -> Self {
         self.own_node = own_node;
@@ -208,7 +210,7 @@ impl<T: Transport> Pool<T> {
         call: &InferCall,
         history: &History,
         may_reuse_peer: bool,
-        links: Forecasts<'_>,
+        shape: CallShape<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         if history.is_exhausted() {
@@ -217,32 +219,37 @@ impl<T: Transport> Pool<T> {
         let wanted = Wanted::Model(&call.params.model, call.params.version);
         let now = now.into_std();
         if let Some(session) = &call.context.session {
-            return self.balancer.lease_of_session(session, wanted, history.tried(), now);
+            return self.balancer.lease_owner(session, wanted, history.tried(), shape, now);
         }
         let is_idle = |own: &&Arc<dyn OwnNode>| own.is_idle(&call.params.model, call.params.version);
         let idle_local = || self.own_node.as_ref().filter(is_idle).map(|own| own.node());
         let leased = if call.context.is_line() {
-            self.balancer.lease_for_line(idle_local(), wanted, history.tried(), links, now)
+            self.balancer.lease_for_line(idle_local(), wanted, history.tried(), shape, now)
         } else if history.saw_busy() && !may_reuse_peer {
-            self.balancer.lease_not_full(wanted, history.tried(), links, now)
+            self.balancer.lease_not_full(wanted, history.tried(), shape, now)
         } else {
             let affinity = call.context.affinity.as_deref();
-            self.balancer.lease_preferring_local(idle_local, affinity, wanted, history.tried(), links, now)
+            self.balancer.lease_preferring_local(idle_local, affinity, wanted, history.tried(), shape, now)
         };
         match leased {
-            Err(NoLease::Exhausted) if may_reuse_peer => self.balancer.lease(wanted, &[], now),
+            Err(NoLease::Exhausted) if may_reuse_peer => {
+                self.balancer.lease_preferring_local(|| None, None, wanted, &[], shape, now)
+            }
             result => result,
         }
     }
 
-    /// Returns what a call needs of a link, or `None` if both its request and its expected response are small.
+    /// Returns the sizes of a request and of its expected response, or `None` if both are small.
+    fn sizes_on_link(&self, model: &ModelName, bytes: usize) -> Option<Demand> {
+        let mut demand = Demand::default();
+        (demand.bytes, demand.response_bytes) = (bytes, self.balancer.response_bytes(model, bytes));
+        (demand.has_large_payload() || demand.has_large_response()).then_some(demand)
+    }
+
+    /// Returns what a call needs of a link, or `None` if it is small.
     fn demand(&self, call: &InferCall, caller: u64, now: Instant) -> Option<Box<Demand>> {
         let model = &call.params.model;
-        let mut demand = Demand::default();
-        (demand.bytes, demand.response_bytes) = (call.payload.length(), self.balancer.response_bytes(model));
-        if !demand.has_large_payload() && !demand.has_large_response() {
-            return None;
-        }
+        let mut demand = self.sizes_on_link(model, call.payload.length())?;
         let left = call.deadline - now;
         // The model needs time too. If that is most of the timeout, it is for the node to reject the call.
         let mut allowed =
@@ -256,19 +263,35 @@ impl<T: Transport> Pool<T> {
         Some(Box::new(demand))
     }
 
-    /// Calls `pick` with the forecasts for a call.
-    fn with_forecasts<R>(
+    /// Calls `pick` with the shape of `call`.
+    fn with_call_shape<R>(
         &self,
+        call: &InferCall,
         demand: Option<&Demand>,
         now: Instant,
-        pick: impl FnOnce(Forecasts<'_>) -> R,
+        pick: impl FnOnce(CallShape<'_>) -> R,
     ) -> R {
-        let Some(demand) = demand else { return pick(None) };
+        self.with_shape(call.payload.length(), demand, Some(call.deadline.into_std()), now, pick)
+    }
+
+    /// Calls `pick` with the shape of a call of `bytes`, which borrows the forecasts of the links.
+    fn with_shape<R>(
+        &self,
+        bytes: usize,
+        demand: Option<&Demand>,
+        deadline: Option<std::time::Instant>,
+        now: Instant,
+        pick: impl FnOnce(CallShape<'_>) -> R,
+    ) -> R {
+        let time_left = deadline.map(|deadline| deadline.saturating_duration_since(now.into_std()));
+        let shape = CallShape { size: SizeClass::of(bytes), time_left, ..CallShape::default() };
+        let Some(demand) = demand else { return pick(shape) };
         let own = self.own_node.as_ref().map(|own| own.node());
-        pick(Some(&|node| {
+        let forecast = |node| {
             let link = (own != Some(node)).then(|| self.transport.link(node)).flatten();
             link.map_or_else(Forecast::default, |link| link.forecast(demand, now))
-        }))
+        };
+        pick(CallShape { links: Some(&forecast), ..shape })
     }
 
     fn report(&self, lease: Lease, outcome: Outcome) {

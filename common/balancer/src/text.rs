@@ -65,6 +65,8 @@ pub struct TextStream {
     pub attempts: u8,
     /// Those of them that failed.
     pub failures: Vec<crate::attempt_record::FailedAttempt>,
+    /// The predicted times per token, by which the first token's member was chosen.
+    pub predictions: Option<crate::Predictions>,
     items: BoxStream<'static, Result<(NodeId, GeneratedItem), CallError>>,
 }
 
@@ -75,7 +77,7 @@ impl TextStream {
         attempts: u8,
         items: impl Stream<Item = Result<(NodeId, GeneratedItem), CallError>> + Send + 'static,
     ) -> Self {
-        Self { node, attempts, failures: Vec::new(), items: items.boxed() }
+        Self { node, attempts, failures: Vec::new(), predictions: None, items: items.boxed() }
     }
 
     /// Returns the next item, or `None` after the last. The last item has [`GeneratedItem::end`] set.

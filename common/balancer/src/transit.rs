@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use lineside_wire::timing::PredictedTime;
+
 use crate::{
     attempt_record::{FAILURES_MAX, FailedAttempt},
     head_start::HeadStart,
@@ -21,10 +23,25 @@ pub struct Transit {
     pub(crate) transfer_us: AtomicU64,
     pub(crate) delay_us: AtomicU64,
     pub(crate) streamed_bytes: AtomicU32,
+    predictions: Mutex<Option<Predictions>>,
     head_start: Mutex<Option<Box<HeadStart>>>,
     failures: Mutex<Vec<FailedAttempt>>,
     /// Spares the usual request that lock.
     has_failures: AtomicBool,
+}
+
+/// Why an attempt went to its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct Predictions {
+    /// The time on the node that was chosen.
+    pub chosen: PredictedTime,
+    /// The shortest time on any other node, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runner_up: Option<PredictedTime>,
+    /// Whether the node was chosen to renew its estimate.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub probe: bool,
 }
 
 impl Transit {
@@ -38,10 +55,24 @@ impl Transit {
             transfer_us: AtomicU64::new(0),
             delay_us: AtomicU64::new(0),
             streamed_bytes: AtomicU32::new(0),
+            predictions: Mutex::new(None),
             head_start: Mutex::new(None),
             failures: Mutex::new(Vec::new()),
             has_failures: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn set_predictions(&self, predictions: Predictions) {
+        if let Ok(mut stored) = self.predictions.lock() {
+            *stored = Some(predictions);
+        }
+    }
+
+    /// Returns the predictions for the successful attempt.
+    #[inline]
+    #[must_use]
+    pub fn predictions(&self) -> Option<Predictions> {
+        *self.predictions.lock().ok()?
     }
 
     pub(crate) fn add_failure(&self, failure: FailedAttempt) {

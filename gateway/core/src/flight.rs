@@ -5,7 +5,7 @@ pub mod source;
 
 use std::sync::Arc;
 
-use lineside_balancer::Transit;
+use lineside_balancer::{Predictions, Transit};
 use lineside_wire::{NodeId, RunReport};
 use serde::Serialize;
 
@@ -30,6 +30,9 @@ pub struct Flight {
     batch: u32,
     /// The bytes that went to the first attempt's node during the upload.
     streamed_bytes: u32,
+    /// The times that the balancer predicted for the node and for the runner-up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    predicted: Option<Predictions>,
     /// The source of the response, if the model has a route.
     #[serde(flatten)]
     pub source: Option<Arc<Source>>,
@@ -51,6 +54,7 @@ impl From<&RunReport> for Flight {
             run_us,
             batch,
             streamed_bytes: 0,
+            predicted: None,
             source: None,
             verdict: None,
         }
@@ -70,6 +74,7 @@ impl Flight {
             run_us: 0,
             batch: 0,
             streamed_bytes: 0,
+            predicted: None,
             source: None,
             verdict: None,
         }
@@ -80,8 +85,13 @@ impl Flight {
             link_us: transit.wait_us(),
             transfer_us: transit.transfer_us(),
             streamed_bytes: transit.streamed_bytes(),
+            predicted: transit.predictions(),
             ..self
         }
+    }
+
+    pub(crate) fn with_predictions(self, predicted: Option<Predictions>) -> Self {
+        Self { predicted, ..self }
     }
 
     pub(crate) fn after(self, failed_attempts: FailedAttempts) -> Self {

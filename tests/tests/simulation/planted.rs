@@ -49,7 +49,13 @@ fn link_faults(lost: f64, doubled: f64) -> Trouble {
 
 #[test]
 fn a_transport_that_runs_a_call_twice_is_found() {
-    found(&[(0, 6_000, link_faults(0.1, 0.5))], Defect::RunsTwice, "ran ");
+    let spells = [(0, 6_000, link_faults(0.1, 0.5))];
+    assert!(run(plan(&spells, None), false).0.is_ok());
+    // Without sequences, whose wrong sums would give the defect away first.
+    let found_as = |seed| {
+        run(Plan { seed, sequences: 0, ..plan(&spells, Some(Defect::RunsTwice)) }, false).0.unwrap_err().0
+    };
+    assert!((0..10).map(found_as).any(|what| what.contains(" times: ")));
 }
 
 #[test]

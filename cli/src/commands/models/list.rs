@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, fmt::Write as _};
 use lineside_client::{Roster, Standing};
 use lineside_wire::{
     EngineInfo, ExecutionInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, Task, TaskInfo,
-    TensorSpec, TextModel,
+    TensorSpec, TextModel, timing::PredictedTime,
 };
 use serde::Serialize;
 
 use super::super::connect::label;
-use crate::output::Table;
+use crate::output::{Table, time_us};
 
 /// A model as the list shows it.
 #[derive(Debug, Serialize)]
@@ -54,6 +54,16 @@ struct NodeModel {
     slots: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     engine: Option<Box<EngineInfo>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    times: Vec<GatewayTime>,
+}
+
+/// The time that one gateway predicts for a request on one node.
+#[derive(Debug, Serialize)]
+struct GatewayTime {
+    gateway: String,
+    #[serde(flatten)]
+    time: PredictedTime,
 }
 
 impl NodeModel {
@@ -75,12 +85,24 @@ pub(super) fn models_of(roster: &Roster) -> Vec<ListedModel> {
                 reason: own.reason.clone(),
                 slots: own.slots,
                 engine: own.engine.clone(),
+                times: Vec::new(),
             })
         });
         nodes.collect()
     };
     let models = roster.models().iter();
     models.map(|model| ListedModel { nodes: on_nodes(model), model: model.clone() }).collect()
+}
+
+/// Adds the gateways' predictions for one model, each to the newest version that its node can serve.
+pub(super) fn add_times(models: &mut [ListedModel], times: &[(String, PredictedTime)]) {
+    for (gateway, time) in times {
+        let versions =
+            models.iter_mut().flat_map(|model| &mut model.nodes).filter(|node| node.node == time.node);
+        if let Some(node) = versions.max_by_key(|node| node.serves()) {
+            node.times.push(GatewayTime { gateway: gateway.clone(), time: *time });
+        }
+    }
 }
 
 /// Adds those of `all` that no node has, because a route provides them.
@@ -163,6 +185,16 @@ pub(super) fn full(models: &[ListedModel]) -> String {
                 if node.standing == "alive" { String::new() } else { format!(" ({})", node.standing) };
             line(&mut text, 1, "node", &format!("{}{standing}: {}", node.name, node.state.as_str()));
             line(&mut text, 2, "reason", node.reason.as_deref().unwrap_or_default());
+            for GatewayTime { gateway, time } in &node.times {
+                let [total, link, wait, run] =
+                    [time.total_us, time.link_us, time.wait_us, time.run_us].map(|us| time_us(us.into()));
+                line(
+                    &mut text,
+                    2,
+                    "time",
+                    &format!("{total} from {gateway} (link {link}, wait {wait}, run {run})"),
+                );
+            }
             if let Some(engine) = &node.engine {
                 self::engine(&mut text, engine, node.slots);
             }

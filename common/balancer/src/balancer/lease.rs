@@ -1,11 +1,18 @@
 //! The guard that counts an attempt as in flight, and the outcomes that end it.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use lineside_wire::{LoadReport, NodeId};
 
-use super::{Entry, models::ModelLatency, peer::Peer};
-use crate::candidate::{Fit, Wanted};
+use super::{Entry, models::ModelLatency, peer::Peer, run::Run};
+use crate::{
+    Predictions,
+    candidate::{Fit, Wanted},
+};
 
 /// A guard for one attempt at a peer. The attempt counts as in flight until the lease is reported or dropped, so
 /// cancellation cannot leak the count.
@@ -23,6 +30,8 @@ pub struct Lease {
     pub(crate) link_delay: Duration,
     /// The latency histogram of the call's model, if it is tracked.
     pub(super) latency: Option<Arc<ModelLatency>>,
+    pub(super) run: Run,
+    pub(crate) predictions: Predictions,
 }
 
 impl Lease {
@@ -51,12 +60,26 @@ impl Lease {
     pub(crate) fn model_tail_latency(&self) -> Option<Duration> {
         const P95_FACTOR_MAX: u32 = 3;
         let latency = self.latency.as_ref()?;
-        Some(latency.percentile(99)?.min(latency.percentile(95)?.saturating_mul(P95_FACTOR_MAX)))
+        let tail = latency.percentile(99)?.min(latency.percentile(95)?.saturating_mul(P95_FACTOR_MAX));
+        Some(tail.max(self.time_at_peer()))
+    }
+
+    /// Returns the predicted wait and run time. On a slow node, or for a large request, that exceeds any percentile.
+    pub(super) fn time_at_peer(&self) -> Duration {
+        Duration::from_micros(
+            u64::from(self.predictions.chosen.wait_us) + u64::from(self.predictions.chosen.run_us),
+        )
+    }
+
+    /// Records the shortest round trip to the peer.
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.peer.round_trip_us.store(super::micros(round_trip), Relaxed);
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        self.peer.predicted_us.fetch_sub(self.predictions.chosen.run_us.into(), Relaxed);
         self.peer.release();
     }
 }

@@ -1,10 +1,10 @@
-//! The latency of each model over all peers, for hedging and outlier detection, and the size of its responses.
+//! The latency of each model over all peers, for hedging and outlier detection, and its costs by size.
 
 use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -13,15 +13,19 @@ use arc_swap::ArcSwap;
 use lineside_mesh::SHARED_STREAM_BYTES_MAX;
 use lineside_wire::ModelName;
 
+use super::sizes::{SizeClass, Sizes};
 use crate::latency::Latencies;
 
-/// The most models that are tracked, at half a kilobyte each: more than the nodes of a production line have. Calls of
-/// further models are neither hedged nor used to detect latency outliers.
+/// The most models that are tracked, at 1.3 KB each: more than the nodes of a production line have. Calls of
+/// further models are not hedged, and are balanced by least connections alone.
 const MODELS_MAX: usize = 256;
 
 /// A latency within this many microseconds of the baseline counts as the baseline. Otherwise a late wakeup or a
 /// retransmission would be a large multiple of a fast model's latency.
 const SLACK_US: u64 = 10_000;
+
+/// The largest multiple of the baseline that a peer can explain. Without a bound, it could exempt itself from ejection.
+const EXPLAINED_FACTOR_MAX: u64 = 64;
 
 /// A relative latency of 1, in thousandths.
 pub(super) const BASELINE: u64 = 1_000;
@@ -42,20 +46,24 @@ pub(super) struct ModelLatency {
     /// The p25 at the last sweep in microseconds, or 0 before it. The median would not do: if one of two peers is slow,
     /// it could be that peer's own latency.
     baseline_us: AtomicU64,
-    /// A moving average of the responses' lengths, from the first large one on.
-    response_bytes: AtomicUsize,
+    pub(super) sizes: Sizes,
+    /// The length of the last request, for which an operator sees the predicted times.
+    pub(super) last_bytes: AtomicU32,
 }
 
 impl ModelLatency {
-    /// Records a latency and returns it in thousandths of the baseline, or `None` while there is no baseline.
-    pub(super) fn add(&self, took: Duration) -> Option<u64> {
+    /// Records a latency and returns it in thousandths of what was to be expected, or `None` while there is no baseline.
+    ///
+    /// That is the baseline, or the time that the peer has `explained` by its queue, its run and its distance.
+    pub(super) fn add(&self, took: Duration, explained_us: u64) -> Option<u64> {
         self.latencies.add(took);
         let took = super::micros(took);
         let baseline_us = self.baseline_us.load(Relaxed);
-        match baseline_us {
+        let expected_us = explained_us.clamp(baseline_us, baseline_us.saturating_mul(EXPLAINED_FACTOR_MAX));
+        match expected_us {
             0 => None,
-            _ if took <= baseline_us + SLACK_US => Some(BASELINE),
-            _ => Some(took.saturating_mul(BASELINE) / baseline_us),
+            _ if took <= expected_us + SLACK_US => Some(BASELINE),
+            _ => Some(took.saturating_mul(BASELINE) / expected_us),
         }
     }
 
@@ -90,19 +98,17 @@ impl Models {
         self.by_name.load().get(model).cloned()
     }
 
-    pub(super) fn record_response(&self, model: &ModelLatency, bytes: usize) {
-        let average = match model.response_bytes.load(Relaxed) {
-            0 if bytes <= SHARED_STREAM_BYTES_MAX => return,
-            0 => bytes,
-            before => (3 * before + bytes) / 4,
-        };
-        model.response_bytes.store(average, Relaxed);
-        self.has_large_responses.store(true, Relaxed);
+    pub(super) fn record_response(&self, model: &ModelLatency, request_bytes: usize, bytes: usize) {
+        model.sizes.record_response(SizeClass::of(request_bytes), bytes);
+        model.last_bytes.store(u32::try_from(request_bytes).unwrap_or(u32::MAX), Relaxed);
+        if SHARED_STREAM_BYTES_MAX < bytes {
+            self.has_large_responses.store(true, Relaxed);
+        }
     }
 
-    pub(super) fn response_bytes(&self, model: &ModelName) -> usize {
+    pub(super) fn response_bytes(&self, model: &ModelName, request_bytes: usize) -> usize {
         let model = self.has_large_responses.load(Relaxed).then(|| self.get(model)).flatten();
-        model.map_or(0, |model| model.response_bytes.load(Relaxed))
+        model.map_or(0, |model| model.sizes.response_bytes(SizeClass::of(request_bytes)))
     }
 
     /// Recomputes the baselines. If the map is full, evicts the models that are no longer served.
@@ -129,16 +135,16 @@ mod tests {
     #[test]
     fn a_model_is_compared_with_itself_and_small_differences_are_none() {
         let latency = ModelLatency::default();
-        assert_eq!(latency.add(Duration::from_millis(20)), None);
+        assert_eq!(latency.add(Duration::from_millis(20), 0), None);
         let models = Models::default();
         let name: ModelName = "add".parse().unwrap();
         let latency = models.get_or_insert(&name).unwrap();
         for _ in 0..10 {
-            latency.add(Duration::from_micros(100));
+            latency.add(Duration::from_micros(100), 0);
         }
         models.sweep(|_| true);
-        assert_eq!(latency.add(Duration::from_millis(9)), Some(BASELINE));
-        assert!(500 * BASELINE < latency.add(Duration::from_millis(100)).unwrap());
+        assert_eq!(latency.add(Duration::from_millis(9), 0), Some(BASELINE));
+        assert!(500 * BASELINE < latency.add(Duration::from_millis(100), 0).unwrap());
     }
 
     #[test]

@@ -9,8 +9,8 @@
 //! A *round* is a peer's latency sample. It ends at the first sweep that finds at least 20 responses in it.
 //!
 //! Each latency is divided by its model's *baseline*, the p25 over all peers. That makes peers with different models
-//! comparable, and the only host of a slow model is not an outlier. A peer that reports a service time above the median
-//! gets a proportionally higher threshold, up to a bound, because the balancer already sends it less work.
+//! comparable, and the only host of a slow model is not an outlier. Where the peer's own queue and run times explain a
+//! longer latency, they replace the baseline: a slower machine gets less work, and is no outlier.
 //!
 //! A sweep leaves at least half of the peers in service: if more perform badly, the cause lies elsewhere.
 
@@ -40,10 +40,6 @@ const SLOW_ROUNDS: u32 = 5;
 /// How long the result of a round is used for comparison, in microseconds.
 const ROUND_FRESH_FOR_US: u64 = 10_000_000;
 
-/// The largest factor by which a reported service time raises the latency threshold. It covers a small machine next to
-/// one with an accelerator. Without a bound, a peer could exempt itself.
-const ALLOWANCE_MAX: u64 = 64;
-
 /// Multiplies the latency threshold when there is only one other peer, since either could be the unusual one.
 const TWO_PEERS_FACTOR: u64 = 2;
 
@@ -58,7 +54,6 @@ impl Balancer {
         }
         let entries = self.entries.load();
         self.models.sweep(|model| entries.iter().any(|entry| serves(entry, model)));
-        self.update_median(&entries);
         let active: Vec<_> = entries.iter().filter(|entry| entry.candidate.accepts_calls()).collect();
         let on_probation = active.iter().filter(|entry| entry.peer.is_on_probation()).count();
         // Peers on probation count as ejected, so that at least half of the peers stay in service.
@@ -74,15 +69,6 @@ impl Balancer {
                 self.eject(&entry.peer, reason, now, now);
             }
         }
-    }
-
-    /// Recomputes the lower median of the service times that peers report.
-    pub(super) fn update_median(&self, entries: &[Entry]) {
-        let mut reported: Vec<_> =
-            entries.iter().map(|entry| entry.peer.call_us()).filter(|call_us| *call_us != 0).collect();
-        reported.sort_unstable();
-        let median_us = reported.get(reported.len().saturating_sub(1) / 2).copied().unwrap_or(0);
-        self.median_us.store(median_us, Relaxed);
     }
 
     fn success_rate_outliers<'a>(&self, active: &[&'a Entry], now: u64) -> Vec<(&'a Entry, EjectionReason)> {
@@ -113,21 +99,11 @@ impl Balancer {
         let since = now.saturating_sub(ROUND_FRESH_FOR_US);
         let mut p95s: Vec<_> = active.iter().filter_map(|entry| entry.peer.relative_latency(since)).collect();
         p95s.sort_unstable();
-        let median_us = self.median_us.load(Relaxed);
         let is_slow = |entry: &Entry| {
             let Some(own) = entry.peer.relative_latency(since) else { return false };
-            let call_us = entry.peer.call_us();
             let Some((median, others)) = median_of_others(&p95s, own) else { return false };
             let factor = if others == 1 { factor * TWO_PEERS_FACTOR } else { factor };
-            let bound = factor.saturating_mul(median.max(BASELINE));
-            // Allow for the service time that the peer reports.
-            let bound = match median_us {
-                1.. if median_us < call_us => {
-                    bound.saturating_mul(call_us.min(median_us.saturating_mul(ALLOWANCE_MAX))) / median_us
-                }
-                _ => bound,
-            };
-            bound < own
+            factor.saturating_mul(median.max(BASELINE)) < own
         };
         let outliers =
             with_new_round.into_iter().filter(|entry| entry.peer.record_round(is_slow(entry)) >= SLOW_ROUNDS);

@@ -14,6 +14,7 @@ use lineside_wire::LoadReport;
 
 use super::{
     EjectionReason, PeerStatistics,
+    expiry::Expiry,
     window::{CallCounts, Window},
 };
 use crate::latency::Latencies;
@@ -38,8 +39,8 @@ const SLOW_START_FROM: u64 = 10;
 /// failing sooner is ejected for longer each time.
 const BACKOFF_RESET_FACTOR: u64 = 4;
 
-/// Reported service times are clamped to this. Longer ones would change no decision, and could overflow.
-pub(super) const CALL_US_MAX: u32 = 60_000_000;
+/// Reported run times are clamped to this. Longer ones would change no decision, and could overflow.
+const CALL_US_MAX: u32 = 60_000_000;
 
 /// The load, health and latency of one peer.
 #[derive(Debug, Default)]
@@ -48,6 +49,8 @@ pub(super) struct Peer {
     pub(super) booked_us: AtomicU64,
     /// This balancer's calls in flight.
     in_flight: AtomicU32,
+    /// The sum of their predicted times.
+    pub(super) predicted_us: AtomicU64,
     /// When `in_flight` last rose from 0.
     in_flight_since: AtomicU64,
     /// Other callers' calls, according to the last response.
@@ -60,10 +63,12 @@ pub(super) struct Peer {
     others_gossiped: AtomicU32,
     /// The reported concurrency limit, or 0 if unknown.
     limit: AtomicU32,
-    /// The reported service time of one call on one slot, or 0 if unknown.
+    /// The reported run time of one call, as a mean over all models, or 0 if unknown.
     call_us: AtomicU32,
-    /// The fourth root of `call_us`, cached because it is too slow to compute for each lease.
-    call_root: AtomicU32,
+    /// The shortest round trip to the peer.
+    pub(super) round_trip_us: AtomicU64,
+    /// When the rate of the peer's link expires.
+    pub(super) link_expiry: Expiry,
     /// Until when the peer counts as full, after a busy response, a timeout or a stall.
     full_until: AtomicU64,
     /// When the peer last responded that it is busy.
@@ -133,12 +138,16 @@ impl Peer {
 
     /// Returns whether calls are waiting and a response is overdue. The peer may have died without QUIC noticing yet.
     pub(super) fn is_silent(&self, now: u64) -> bool {
-        if self.in_flight.load(Acquire) == 0 {
+        let in_flight = self.in_flight();
+        if in_flight == 0 {
             return false;
         }
         let since = self.in_flight_since.load(Relaxed).max(self.heard_at.load(Relaxed));
         let silent_for = now.saturating_sub(since);
-        silent_for >= SILENT_AFTER_US && self.overdue_after(None) <= silent_for
+        // The calls in flight may be of a slower model than those that the peer has mostly run.
+        silent_for >= SILENT_AFTER_US
+            && self.overdue_after(None) <= silent_for
+            && OVERDUE_FACTOR * self.predicted_us.load(Relaxed) / in_flight <= silent_for
     }
 
     /// Returns the wait after which a missing response counts against the peer.
@@ -180,13 +189,19 @@ impl Peer {
         responded_at != 0 && now <= responded_at + RESPONSE_FRESH_FOR_US
     }
 
-    /// Returns the reported service time, or 0 if unknown.
+    /// Returns the reported mean run time, or 0 if unknown.
     pub(super) fn call_us(&self) -> u64 {
         self.call_us.load(Relaxed).into()
     }
 
-    pub(super) fn call_root(&self) -> u64 {
-        self.call_root.load(Relaxed).into()
+    pub(super) fn round_trip_us(&self) -> u64 {
+        self.round_trip_us.load(Relaxed)
+    }
+
+    /// Estimates the number of other callers' calls at the peer.
+    pub(super) fn others(&self, now: u64) -> f32 {
+        let others = if self.is_response_fresh(now) { &self.others_reported } else { &self.others_gossiped };
+        others.load(Relaxed) as f32
     }
 
     /// Subtracts this balancer's calls from a reported load.
@@ -211,10 +226,8 @@ impl Peer {
     fn update_capacity(&self, load: LoadReport) {
         self.limit.store(load.limit, Relaxed);
         // 0 means unknown rather than fast, so the previous value stays.
-        let call_us = load.call_us.min(CALL_US_MAX);
-        if call_us != 0 && call_us != self.call_us.swap(call_us, Relaxed) {
-            let root = u32::try_from(super::choose::fourth_root(call_us.into())).unwrap_or(u32::MAX);
-            self.call_root.store(root, Relaxed);
+        if load.call_us != 0 {
+            self.call_us.store(load.call_us.min(CALL_US_MAX), Relaxed);
         }
     }
 

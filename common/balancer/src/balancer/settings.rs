@@ -5,14 +5,14 @@ use std::{num::NonZeroU8, time::Duration};
 /// The load balancing policy. Calls with a session or an affinity key use rendezvous hashing under every policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
-    /// Least connections, weighted by capacity and service time. Ties are broken by round robin.
+    /// Shortest expected delay: the peer on which the call would finish first. Among equal peers, least connections.
     #[default]
     LeastLoad,
     /// Round robin.
     RoundRobin,
-    /// Round robin, weighted by capacity and service time.
+    /// Round robin, weighted by capacity and speed.
     WeightedRoundRobin,
-    /// Power of two choices: the less loaded of two random peers.
+    /// Power of two choices: the better of two random peers.
     PowerOfTwo,
     /// Rendezvous hashing by caller: a gateway derives an affinity key for each request that has none. The balancer
     /// itself treats a call without a key as under [`Self::LeastLoad`].

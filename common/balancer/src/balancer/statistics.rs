@@ -11,7 +11,7 @@ pub enum EjectionReason {
     Errors,
     /// The peer's success rate was below the threshold, while other peers reached it.
     SuccessRate,
-    /// The peer was much slower than the others, even allowing for the service time that it reports.
+    /// The peer was much slower than the others, even allowing for the wait and run times that it reports.
     Latency,
     /// The peer responded that it is draining.
     Leaving,

@@ -5,7 +5,8 @@ mod ejection;
 mod policies;
 mod properties;
 mod silence;
-mod truth;
+mod simulation;
+mod speed;
 mod two_gateways;
 
 use lineside_wire::{LoadReport, ModelName, ModelState, ModelVersion, Standing};
@@ -137,7 +138,7 @@ fn a_part_goes_to_the_least_loaded_node_whatever_the_policy_and_also_to_a_full_o
         name(
             &fixture
                 .balancer
-                .lease_for_line(None, Wanted::Model(&add(), None), tried, None, fixture.now)
+                .lease_for_line(None, Wanted::Model(&add(), None), tried, CallShape::default(), fixture.now)
                 .unwrap(),
         )
     };
@@ -159,7 +160,12 @@ fn under_any_policy_a_link_that_is_too_busy_comes_last_and_its_calls_do_not_fill
     };
     for policy in [Policy::LeastLoad, Policy::RoundRobin, Policy::WeightedRoundRobin, Policy::PowerOfTwo] {
         fixture.balancer.set(Balancing { policy, ..Balancing::default() });
-        let lease = fixture.balancer.lease_not_full(Wanted::Anything, &[], Some(&links), fixture.now);
+        let lease = fixture.balancer.lease_not_full(
+            Wanted::Anything,
+            &[],
+            CallShape { links: Some(&links), ..CallShape::default() },
+            fixture.now,
+        );
         assert_eq!(name(&lease.unwrap()), "weld", "{policy:?}");
     }
 }

@@ -3,7 +3,6 @@
 use std::{
     pin::Pin,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use futures_util::future::BoxFuture;
@@ -45,13 +44,6 @@ impl Attempt<'_> {
                 duration: self.started_at.elapsed(),
             });
         }
-    }
-
-    /// Brings the lease's link delay up to date, and returns by how much it has grown.
-    pub(super) fn update_link_delay(&mut self) -> Duration {
-        let Some(link) = &self.link else { return Duration::ZERO };
-        let delay = link.delay(self.started_at);
-        delay.saturating_sub(std::mem::replace(&mut self.lease.link_delay, delay))
     }
 }
 

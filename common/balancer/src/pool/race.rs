@@ -12,18 +12,12 @@
 
 mod head_start;
 
-use std::{
-    future::poll_fn,
-    ops::Deref,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    task::Poll,
-    time::Duration,
-};
+use std::{future::poll_fn, ops::Deref, sync::Arc, task::Poll, time::Duration};
 
 use futures_util::future::BoxFuture;
 use lineside_mesh::{CallFailure, Demand, Destination, Outbound, PartialCall, Transfer};
 use lineside_wire::{
-    CallContext, Executed, Fault, NodeId,
+    CallContext, Executed,
     line::{LineParams, YIELDED_PARAMETER},
     method,
 };
@@ -34,7 +28,7 @@ use tracing::{Instrument, debug, debug_span};
 use super::{
     DEADLINE_GRACE, Pool, STALL_AFTER_MIN, Tries, decode_reply, destination,
     in_flight::{Attempt, AttemptResult, InFlight},
-    link_watch::LinkWatch,
+    link_watch::{LINK_CHECK_INTERVAL, LinkWatch},
     micros, own_load,
 };
 use crate::{
@@ -49,12 +43,6 @@ use crate::{
     transit::Transit,
     transport::Transport,
 };
-
-/// How often a large call's link delay is published, which a route's hang detection reads.
-const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A link that has moved within this time is still working. It covers a slice at a few Mbit/s.
-const LINK_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// The driver's next action after an event.
 enum Step {
@@ -77,8 +65,6 @@ struct Race<'a, T> {
     demand: Option<Box<Demand>>,
     /// What a head start has sent to the first attempt's peer.
     partial: Option<Box<PartialCall>>,
-    /// The last rejection by a node's link. It says more than that the node is busy.
-    link_fault: Option<Box<(NodeId, Fault)>>,
     history: History,
     stall_timeouts: Option<StallTimeouts>,
     /// The deadline plus its grace period.
@@ -158,7 +144,6 @@ impl<'a, T: Transport> Race<'a, T> {
             transit,
             demand: pool.demand(call, transit.map_or(0, |transit| transit.caller), now),
             partial: None,
-            link_fault: None,
             history: History::new(&call.context, tries.attempts_max),
             stall_timeouts,
             expires_at: call.deadline,
@@ -177,19 +162,13 @@ impl<'a, T: Transport> Race<'a, T> {
         if self.call.deadline <= now {
             return Step::Done(Err(self.history.timeout_error(Executed::No)));
         }
-        let leased = self.pool.with_forecasts(self.demand.as_deref(), now, |links| {
-            self.pool.lease(self.call, &self.history, why == Why::Repeat, links, now)
+        let leased = self.pool.with_call_shape(self.call, self.demand.as_deref(), now, |shape| {
+            self.pool.lease(self.call, &self.history, why == Why::Repeat, shape, now)
         });
-        let error = match leased {
-            Ok(lease) => return Step::Begin(lease, why),
-            Err(no_lease) => self.history.clone().no_peer_error(&self.call.params, no_lease),
-        };
-        Step::Done(Err(match (error, self.link_fault.as_deref().cloned()) {
-            (CallError::AllBusy { .. }, Some((node, fault))) => {
-                CallError::Refused { node, fault, attempts: self.history.attempts() }
-            }
-            (error, _) => error,
-        }))
+        match leased {
+            Ok(lease) => Step::Begin(lease, why),
+            Err(no_lease) => Step::Done(Err(self.history.clone().no_peer_error(&self.call.params, no_lease))),
+        }
     }
 
     /// Starts an attempt, in this process if the peer is the local node.
@@ -283,21 +262,20 @@ impl<'a, T: Transport> Race<'a, T> {
         let jitter = self.pool.balancer.random_fraction();
         let is_link_full = attempt.link.as_ref().is_some_and(LinkWatch::is_rejected);
         attempt.record_failure(if is_link_full { "LINK_BUSY" } else { outcome_of(&failure) });
-        // A client's program knows overload as `AllBusy`.
-        if is_link_full
-            && !attempt.lease.is_gateway
-            && let CallFailure::Fault { node, fault, .. } = &failure
-        {
-            self.link_fault = Some(Box::new((*node, fault.clone())));
-        }
-        let (outcome, next) = self.history.on_failure(failure, !in_flight.is_empty(), left, jitter);
-        match outcome {
-            // The peer has not seen the call, and still has room for small ones.
-            _ if is_link_full => drop(attempt.lease),
-            // `finish` reports this lease, once it is known whether another peer succeeds.
-            Outcome::Erred => self.model_failures.push(attempt.lease),
-            outcome => self.pool.report(attempt.lease, outcome),
-        }
+        let next = if is_link_full {
+            // The lease is dropped without a report: the peer has not seen the call, and has room for small ones.
+            let next = self.history.on_link_full(failure, attempt.lease.is_gateway);
+            drop(attempt.lease);
+            next
+        } else {
+            let (outcome, next) = self.history.on_failure(failure, !in_flight.is_empty(), left, jitter);
+            match outcome {
+                // `finish` reports this lease, once it is known whether another peer succeeds.
+                Outcome::Erred => self.model_failures.push(attempt.lease),
+                outcome => self.pool.report(attempt.lease, outcome),
+            }
+            next
+        };
         match next {
             Next::GiveUp(error) => Step::Done(Err(error)),
             Next::Wait => Step::Wait,
@@ -331,24 +309,22 @@ impl<'a, T: Transport> Race<'a, T> {
             || (attempt.stall.liveness() == Liveness::Unsent && !connected())
     }
 
-    fn on_response(&self, attempt: Attempt<'_>, mut reply: InferReply, in_flight: &InFlight<'_>) -> Step {
-        let Attempt { mut lease, why, started_at, link, .. } = attempt;
+    fn on_response(&self, mut attempt: Attempt<'_>, mut reply: InferReply, in_flight: &InFlight<'_>) -> Step {
+        let now = Instant::now();
+        let took = now - attempt.started_at;
+        attempt.settle_link_time(took, &reply.report);
+        let Attempt { mut lease, why, .. } = attempt;
         let parameters = &mut reply.result.parameters;
         lease.has_yielded = !parameters.is_empty() && parameters.remove(YIELDED_PARAMETER).is_some();
-        let now = Instant::now();
-        let load = own_load(&reply.report, lease.node());
-        let took = now - started_at;
-        if let Some(link) = link {
-            let at_node = Duration::from_micros(reply.report.queue_us.saturating_add(reply.report.run_us));
-            let (on_network, wait) = (took.saturating_sub(at_node), link.wait(started_at));
-            lease.link_delay = link.delay(started_at).min(on_network);
-            if let Some(transit) = self.transit {
-                transit.wait_us.store(micros(wait), Relaxed);
-                transit.transfer_us.store(micros(on_network.saturating_sub(wait)), Relaxed);
-            }
+        if let Some(transit) = self.transit {
+            transit.set_predictions(lease.predictions);
         }
-        self.pool.balancer.report_response(&lease, reply.payload.len());
-        self.pool.balancer.report(lease, Outcome::Answered { load, took }, now.into_std());
+        let (balancer, now) = (&self.pool.balancer, now.into_std());
+        let rows = self.call.params.inputs.first().and_then(|input| input.shape.first().copied());
+        let request = (self.call.payload.length(), rows.unwrap_or(1));
+        balancer.record_response(&mut lease, request, (reply.payload.len(), &reply.report), now);
+        let load = own_load(&reply.report, lease.node());
+        balancer.report(lease, Outcome::Answered { load, took }, now);
         if why == Why::Hedge && !in_flight.is_empty() {
             self.pool.budget.counters().hedges_won.increment();
         }
@@ -361,7 +337,7 @@ impl<'a, T: Transport> Race<'a, T> {
     fn on_alarm(&mut self, in_flight: &mut InFlight<'_>) -> Step {
         let now = Instant::now();
         let pool = self.pool;
-        in_flight.iter_mut().for_each(|attempt| self.account_for_link(attempt, now));
+        in_flight.iter_mut().for_each(|attempt| attempt.discount_link_time(&mut self.timers, now));
         if self.expires_at <= now {
             let unsent = in_flight.iter_mut().all(|attempt| self.is_unsent(attempt));
             let executed = if unsent { Executed::No } else { Executed::Maybe };
@@ -382,23 +358,6 @@ impl<'a, T: Transport> Race<'a, T> {
             }
         }
         self.intervene(in_flight)
-    }
-
-    /// Keeps an attempt's time on a working link from counting as a stall or a hang.
-    fn account_for_link(&mut self, attempt: &mut Attempt<'_>, now: Instant) {
-        let grown = attempt.update_link_delay();
-        let moved_at = attempt.link.as_ref().and_then(LinkWatch::moved_at);
-        if let Some(at) = moved_at {
-            attempt.stall.on_link_activity(at.into_std());
-        }
-        // The delay grows in steps. A hedge's timer could expire between two of them.
-        let is_sending = moved_at.is_some_and(|at| now < at.max(attempt.started_at) + LINK_PAUSE_MAX);
-        let is_receiving = attempt.lease.link_delay > (now - attempt.started_at) / 2 && !grown.is_zero();
-        let not_before = (is_sending || is_receiving).then(|| (now + LINK_PAUSE_MAX).into_std());
-        self.timers.defer(grown, not_before);
-        if let Some(transit) = self.transit {
-            transit.delay_us.fetch_add(micros(grown), Relaxed);
-        }
     }
 
     /// Starts a second attempt, if one is due and another peer can take it.
@@ -427,15 +386,15 @@ impl<'a, T: Transport> Race<'a, T> {
         let balancer = &self.pool.balancer;
         let wanted = self.wanted();
         let tried = self.history.tried();
-        let alternative = self.pool.with_forecasts(self.demand.as_deref(), now, |links| {
+        let alternative = self.pool.with_call_shape(self.call, self.demand.as_deref(), now, |shape| {
             let now = now.into_std();
             // The same outage may have silenced other peers, so prefer those that have responded since.
-            let responsive = balancer.lease_responsive(only.stall.last_activity(), wanted, tried, links, now);
+            let responsive = balancer.lease_responsive(only.stall.last_activity(), wanted, tried, shape, now);
             responsive.or_else(|_| {
                 if self.call.context.is_line() {
-                    balancer.lease_for_line(None, wanted, tried, links, now)
+                    balancer.lease_for_line(None, wanted, tried, shape, now)
                 } else {
-                    balancer.lease_not_full(wanted, tried, links, now)
+                    balancer.lease_not_full(wanted, tried, shape, now)
                 }
             })
         });

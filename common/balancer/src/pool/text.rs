@@ -26,7 +26,7 @@ use super::{DEADLINE_GRACE, Pool, destination, micros};
 use crate::{
     Balancer, Outcome, Wanted,
     attempt_record::{FAILURES_MAX, FailedAttempt, outcome_of},
-    balancer::{Lease, NoLease},
+    balancer::{CallShape, Lease, NoLease, SizeClass},
     budget::Why,
     call::CallError,
     failover::{History, Next, call_error},
@@ -39,6 +39,9 @@ const PROGRESS_TOKENS: usize = 64;
 
 /// The most times that a generation is resumed. A request that crashes nodes takes down at most this many, plus one.
 const RESUMES_MAX: u32 = 3;
+
+/// Fewer tokens can arrive in one packet, and say nothing about a node's speed.
+const TIMED_TOKENS_MIN: u32 = 4;
 
 /// The delay before an interrupted generation retries the nodes that were busy.
 const RESUME_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,6 +75,7 @@ impl Pool<Mesh> {
         let (first, mut current) = self.open_stream(&call, &excluded, None, &mut history).await?;
         let (node, attempts, failures) =
             (current.node, current.attempts, std::mem::take(&mut current.failures));
+        let predictions = current.lease.as_ref().map(|lease| lease.predictions);
         // A node of an earlier release emits tool calls as plain text. A node that resumes must then do the same, or
         // the caller would get part of a tool call twice.
         let GenerateParams { model, version, tool_calls, .. } = &mut call.params;
@@ -89,7 +93,7 @@ impl Pool<Mesh> {
         let items = stream::once(async move { Ok((node, first)) })
             .chain(stream::unfold(generation, Generation::next));
         let mut stream = TextStream::new(node, attempts, items);
-        stream.failures = failures;
+        (stream.failures, stream.predictions) = (failures, predictions);
         Ok(stream)
     }
 
@@ -180,16 +184,21 @@ impl Pool<Mesh> {
         let wanted = wanted_model(call);
         let now = now.into_std();
         let tried = &[history.tried(), excluded].concat();
+        let shape =
+            CallShape { size: SizeClass::TOKEN, time_left: Some(call.patience), ..CallShape::default() };
+        let lease = |affinity, tried| {
+            self.balancer.lease_preferring_local(|| None, affinity, wanted, tried, shape, now)
+        };
         if let Some((node, calls_max)) = call.known_at.filter(|(node, _)| !tried.contains(node))
-            && let Some(lease) = self.balancer.lease_node(node, calls_max, wanted, now)
+            && let Some(lease) = self.balancer.lease_node(node, calls_max, wanted, shape, now)
         {
             return Ok(lease);
         }
         if history.saw_busy() && !may_reuse_peer {
-            return self.balancer.lease_not_full(wanted, tried, None, now);
+            return self.balancer.lease_not_full(wanted, tried, shape, now);
         }
-        match self.balancer.lease_for(call.context.affinity.as_deref(), wanted, tried, now) {
-            Err(NoLease::Exhausted) if may_reuse_peer => self.balancer.lease(wanted, excluded, now),
+        match lease(call.context.affinity.as_deref(), tried) {
+            Err(NoLease::Exhausted) if may_reuse_peer => lease(None, excluded),
             result => result,
         }
     }
@@ -337,7 +346,7 @@ impl Generation {
                 let attempts = generation.history.attempts();
                 Err(CallError::Late { attempts, executed: Executed::Yes })
             }
-            Err(StreamError::Failed(lease, failure)) => generation.resume(lease, *failure).await,
+            Err(StreamError::Failed(lease, failure)) => generation.resume(*lease, *failure).await,
         };
         match item {
             Ok(item) => {
@@ -409,7 +418,7 @@ struct PeerStream {
 /// Why a peer's stream ended early.
 enum StreamError {
     Timeout,
-    Failed(Lease, Box<CallFailure>),
+    Failed(Box<Lease>, Box<CallFailure>),
 }
 
 impl PeerStream {
@@ -421,10 +430,13 @@ impl PeerStream {
         let encoded = item.as_ref().and_then(|item| item.as_ref().ok()).map(|item| item.item.clone());
         match decode_item(item, self.node) {
             Ok(item) if item.end.is_some() => {
+                let took = self.started_at.elapsed() / self.tokens.max(1);
                 if let Some(lease) = &mut self.lease {
                     lease.has_yielded = encoded.is_some_and(|encoded| YieldedItem::is_in(&encoded));
+                    if TIMED_TOKENS_MIN <= self.tokens {
+                        self.balancer.record_generation(lease, took, Instant::now().into_std());
+                    }
                 }
-                let took = self.started_at.elapsed() / self.tokens.max(1);
                 self.report(Outcome::Answered { load: None, took });
                 Ok(item)
             }
@@ -433,7 +445,7 @@ impl PeerStream {
                 Ok(item)
             }
             Err(failure) => match self.lease.take() {
-                Some(lease) => Err(StreamError::Failed(lease, failure)),
+                Some(lease) => Err(StreamError::Failed(Box::new(lease), failure)),
                 // Not reached: the stream is not polled after its end.
                 None => Err(StreamError::Timeout),
             },

@@ -339,7 +339,9 @@ impl Generation {
             TokenStream::Node(stream) => self.shared.names.attempts(&stream.failures),
             TokenStream::Upstream(..) => None,
         };
-        Flight::failed(Some(node), attempts).after(failed).with_source(self.source.clone())
+        let predicted = if let TokenStream::Node(stream) = &self.stream { stream.predictions } else { None };
+        let flight = Flight::failed(Some(node), attempts).after(failed).with_predictions(predicted);
+        flight.with_source(self.source.clone())
     }
 
     /// Returns what the node left out of the prompt.

@@ -178,6 +178,7 @@ impl ClusterState {
     fn update_balancer(&self, roster: &Roster) {
         if let Some(balancer) = &self.balancer {
             balancer.update(roster.nodes(), Instant::now().into_std());
+            balancer.describe_models(roster);
         }
     }
 

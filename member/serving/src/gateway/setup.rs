@@ -102,7 +102,14 @@ impl GatewayRpcParts<'_> {
         let own = OwnNodeOnly { id: self.service.local.state().node, service: self.service.node.clone() };
         drop(self.service.own_node_gateway.set(rpc(Some(own))));
         drop(self.service.gateway.set(rpc(None)));
-        JoinSet::from_iter([gateway.server.serve(closing.clone())])
+        drop(self.service.pool.set(pool.clone()));
+        let mut tasks = JoinSet::from_iter([gateway.server.serve(closing.clone())]);
+        let closing = closing.clone();
+        tasks.spawn(async move {
+            closing.run_until_cancelled(pool.probe()).await;
+            Ok(())
+        });
+        tasks
     }
 }
 

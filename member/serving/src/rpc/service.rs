@@ -24,6 +24,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
+use lineside_balancer::Pool;
 use lineside_certs::{Credentials, roles};
 use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
@@ -35,11 +36,12 @@ use lineside_member_control::{
     pushed_settings::SettingsRpc,
     replication::LocalServer,
 };
-use lineside_mesh::{Incoming, Served, Service};
+use lineside_mesh::{Incoming, Mesh, Served, Service};
 use lineside_node::NodeService;
 use lineside_wire::{
-    CallContext, Empty, Enrolled, Fault, FaultCode, Health, PayloadBuilder, StatisticsResult, decode_part,
-    gateway_method, method,
+    CallContext, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult,
+    decode_part, gateway_method, method,
+    timing::{self, LINK_PROBE_BYTES, PingParams},
 };
 use tokio_util::task::TaskTracker;
 
@@ -74,7 +76,9 @@ pub struct MemberService {
     pub budgets: OnceLock<Arc<Budgets>>,
     /// Set once there is the listening mesh, over which the gateway calls nodes.
     pub gateway: OnceLock<GatewayRpc>,
-    /// The same for stations with a standby: it calls no other node.
+    /// The gateway's pool, set with it.
+    pub(crate) pool: OnceLock<Pool<Mesh>>,
+    /// A gateway for stations with a standby: it calls no other node.
     pub own_node_gateway: OnceLock<GatewayRpc>,
     /// Set once discovery runs; the listening mesh exists a moment before.
     pub cluster_state: OnceLock<Arc<ClusterState>>,
@@ -95,7 +99,7 @@ pub struct MemberService {
 impl Service for MemberService {
     fn serve(&self, call: Incoming) -> Served {
         match call.method.as_str() {
-            method::PING => answer(call, &Empty {}),
+            method::PING => ping(call),
             method::MEMBER_STATE => {
                 let state = self.local.state();
                 answer(call, &*state)
@@ -138,7 +142,8 @@ impl Service for MemberService {
             method::JOBS_ENGINE_CONNECT => self.engine.serve(call),
             name if name.starts_with(JOBS) => self.jobs(call),
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
-            method::MODELS_ROLLOUT | method::TOKENIZE => self.by_own_node(call),
+            timing::GATEWAY_PREDICTIONS => self.predictions(call),
+            method::MODELS_ROLLOUT | method::TOKENIZE | timing::MODELS_PROBE => self.by_own_node(call),
             roles::RECORDS_QUERY | roles::RECORDS_FORWARD => self.by_records(call),
             roles::RECORDS_KEEPERS | roles::RECORDS_ACCEPT_LOSS => self.by_keepers(call),
             roles::MEMBER_HOLDINGS => holdings::serve(self, call),
@@ -190,6 +195,7 @@ impl MemberService {
             engine: Arc::default(),
             budgets: OnceLock::new(),
             gateway,
+            pool: OnceLock::new(),
             own_node_gateway: OnceLock::new(),
             cluster_state,
             stations: OnceLock::new(),
@@ -214,6 +220,14 @@ impl MemberService {
                 Some(gateway) => self.by_gateway(gateway, call),
                 None => self.by_member(call),
             },
+        }
+    }
+
+    fn predictions(&self, call: Incoming) -> Served {
+        let Some(pool) = self.pool.get() else { return self.by_gateway_only(call) };
+        match decode_part(&call.params) {
+            Ok(ModelParams { model, .. }) => answer(call, &pool.predictions(&model)),
+            Err(fault) => refuse(call, &fault),
         }
     }
 
@@ -431,6 +445,16 @@ fn changes_model(call: &Incoming) -> bool {
 
 fn starting() -> Fault {
     Fault::new(FaultCode::Unreachable, "this member is starting; try again").retry_after_ms(200)
+}
+
+/// Responds to `ping`, with a payload if the caller measures its link.
+fn ping(call: Incoming) -> Served {
+    let mut payload = PayloadBuilder::new();
+    if decode_part::<PingParams>(&call.params).is_ok_and(|params| params.fill) {
+        payload.push(vec![0; LINK_PROBE_BYTES].into());
+    }
+    call.reply.answer(&Empty {}, None, payload);
+    Served::Done
 }
 
 fn answer<R: serde::Serialize>(call: Incoming, result: &R) -> Served {

@@ -197,8 +197,12 @@ fn a_node_is_not_given_more_than_it_takes_while_another_has_room() {
         let _full: Vec<_> = (0..20).map(|_| fixture.lease()).collect();
         assert!(fixture.try_lease(&["weld"]).is_ok(), "when nobody else is left");
         let wanted = add();
-        let with_room =
-            fixture.balancer.lease_not_full(Wanted::Model(&wanted, None), &[id("weld")], None, fixture.now);
+        let with_room = fixture.balancer.lease_not_full(
+            Wanted::Model(&wanted, None),
+            &[id("weld")],
+            CallShape::default(),
+            fixture.now,
+        );
         assert_eq!(with_room.map(drop), Err(NoLease::Exhausted), "who was sent away is not sent there");
     }
 }

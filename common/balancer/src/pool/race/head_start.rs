@@ -16,15 +16,25 @@ impl<'a, T: Transport> Race<'a, T> {
         let Some(head_start) = head_start.filter(|_| now < self.call.deadline) else {
             return self.next_lease(Why::First, now);
         };
-        let (node, partial) = (head_start.node, head_start.into_partial(self.call));
+        let (node, runner_up, partial) =
+            (head_start.node, head_start.runner_up, head_start.into_partial(self.call));
         let rest = self.demand_beyond(partial.as_ref().map_or(0, PartialCall::sent));
-        let is_late = self.pool.with_forecasts(Some(&rest), now, |links| links?(node).late_by).is_some();
-        // A session belongs to its owner of this moment.
-        let booked = (!is_late && self.call.context.session.is_none())
-            .then(|| self.pool.balancer.lease_booked(node, partial.is_some(), self.wanted(), now.into_std()));
-        let step = booked
-            .flatten()
-            .map_or_else(|| self.next_lease(Why::First, now), |lease| Step::Begin(lease, Why::First));
+        let booked = self.pool.with_call_shape(self.call, Some(&rest), now, |shape| {
+            let is_late = shape.links.is_some_and(|links| links(node).late_by.is_some());
+            // A session belongs to its owner of this moment.
+            let is_kept = !is_late && self.call.context.session.is_none();
+            let balancer = &self.pool.balancer;
+            is_kept.then(|| {
+                balancer.lease_booked(node, partial.is_some(), self.wanted(), shape, now.into_std())
+            })?
+        });
+        let step = match booked {
+            Some(mut lease) => {
+                lease.predictions.runner_up = runner_up;
+                Step::Begin(lease, Why::First)
+            }
+            None => self.next_lease(Why::First, now),
+        };
         if matches!(&step, Step::Begin(lease, _) if lease.node() == node) {
             self.partial = partial.map(Box::new);
         }
