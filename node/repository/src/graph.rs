@@ -3,6 +3,7 @@
 //! Values are known by the hash of their name.
 
 pub(crate) mod labels;
+mod order;
 pub(crate) mod outputs;
 pub(crate) mod rows;
 
@@ -82,6 +83,8 @@ pub(crate) struct Attribute {
     /// The length of a list of any type.
     pub(crate) count: u64,
     pub(crate) text: Vec<u8>,
+    /// One bit for each ASCII character that is, by itself, an element of a list of strings.
+    pub(crate) characters: u128,
 }
 
 impl Graph {

@@ -1,8 +1,10 @@
 //! Checks the proof of row independence against ONNX Runtime, on random graphs.
 
 mod operators;
+mod quantized;
 mod random_graph;
 mod step;
+mod texts;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -163,11 +165,14 @@ fn proven_rows_are_the_same_for_every_listed_operator() {
 #[test]
 #[ignore = "many random graphs"]
 fn planted_wrong_rules_are_found() {
-    let planted: [(&str, Misreading); 5] = [
+    let planted: [(&str, Misreading); 8] = [
         ("Softmax has one axis in every opset", |graph| graph.opset = 13),
         ("Gemm ignores transA", |graph| graph.remove_attribute("transA")),
         ("pooling ignores strides", |graph| graph.remove_attribute("strides")),
         ("Squeeze needs no axes", |graph| graph.replace_operator("Squeeze", "Identity")),
+        ("stop words remove nothing", |graph| graph.remove_attribute("stopwords")),
+        ("a tokenizer does not pad", |graph| graph.replace_operator("Tokenizer", "QLinearSigmoid")),
+        ("marks do not matter", |graph| graph.remove_attribute("mark")),
         ("CumSum is elementwise", |graph| graph.replace_operator("CumSum", "Relu")),
     ];
     for (rule, misreading) in planted {

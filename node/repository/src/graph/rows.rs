@@ -2,7 +2,8 @@
 //!
 //! One pass infers the shape of every value, with a marker on the axis that holds the rows. A value is one of:
 //!
-//! - *per row*: exactly one axis is [`Dim::Rows`], and each slice along it depends only on its own input row;
+//! - *per row*: exactly one axis is [`Dim::Rows`], and each slice along it depends only on its own input row, apart
+//!   from a tokenizer's [padding](Dim::Padded);
 //! - *shared*: the same whichever rows run, and however many, such as a weight;
 //! - a small list that holds the *row count*, which may only become a shape again.
 //!
@@ -15,7 +16,9 @@ mod folding;
 mod layers;
 mod layout;
 mod operators;
+mod quantized;
 mod shape;
+mod text;
 
 use std::collections::HashMap;
 
@@ -37,6 +40,8 @@ enum Obstacle {
     MixesRows,
     #[error("computes with the number of rows")]
     UsesRowCount,
+    #[error("reads tokens that are padded to the longest row")]
+    ReadsPadding,
     #[error("reads a value that no earlier operator gives")]
     UndefinedInput,
 }
@@ -75,7 +80,8 @@ pub(crate) fn prove(
             results.map_err(|obstacle| format!("the operator {} {obstacle}", shown(&operation.operator)))?;
         operation.outputs.iter().zip(results).try_for_each(|(name, value)| values.define(*name, value))?;
     }
-    let first_dim = |name: &str| values.0.get(&named(name))?.shape.as_ref()?.first().copied();
+    let unpadded = |name: &str| values.0.get(&named(name)).filter(|value| !value.is_padded());
+    let first_dim = |name: &str| unpadded(name)?.shape.as_ref()?.first().copied();
     match outputs.iter().find(|name| first_dim(name) != Some(Dim::Rows(1))) {
         Some(name) => Err(format!("the output {} does not have one row for each input row", shown(name))),
         None => Ok(()),
@@ -135,6 +141,9 @@ fn evaluate(operation: &Operation, values: &Values, opset: i64) -> Result<Vec<Va
 fn apply(rule: Rule, call: &Call<'_>) -> Result<Vec<Value>, Obstacle> {
     if call.has_input(|at, value| at >= rule.data_inputs && value.has_rows()) {
         return Err(Obstacle::MixesRows);
+    }
+    if call.has_input(|_, value| value.is_padded()) && !text::takes_padding(call) {
+        return Err(Obstacle::ReadsPadding);
     }
     let shapes = (rule.shapes)(call).ok_or(Obstacle::MixesRows)?;
     let is_per_row = call.operator() != "Shape"

@@ -63,6 +63,7 @@ struct Attribute {
     labels: Labels,
     tensor: Option<Tensor>,
     text: Option<Vec<u8>>,
+    characters: u128,
     refers: bool,
     count: u64,
     has_graph: bool,
@@ -91,6 +92,7 @@ impl<R: Read> Walk<'_, R> {
             }
         }
         self.found.main = main;
+        self.found.graph.sort();
         Ok(())
     }
 
@@ -373,7 +375,11 @@ impl<R: Read> Walk<'_, R> {
                 }
                 (9, Value::Span(span)) => {
                     attribute.count += 1;
-                    attribute.labels.add_string(self.reader.head(span, CLASS_BYTES_MAX + 1)?);
+                    let string = self.reader.head(span, CLASS_BYTES_MAX + 1)?;
+                    if let [character @ ..128] = string[..] {
+                        attribute.characters |= 1 << character;
+                    }
+                    attribute.labels.add_string(string);
                 }
                 (21, value) => {
                     attribute.refers = true;
@@ -396,6 +402,7 @@ impl Attribute {
             has_nonzero_int: self.has_nonzero_int,
             count: self.count,
             text: self.text.clone().unwrap_or_default(),
+            characters: self.characters,
         }
     }
 

@@ -41,6 +41,7 @@ pub(super) fn extend(graph: &RandomGraph, rng: &mut StdRng) -> RandomGraph {
     }
     if !graph.is_rounded {
         kinds.extend([Step::activation, Step::normalize, Step::decide, Step::classical, Step::recurrent]);
+        kinds.extend([Step::texts, Step::quantized]);
     }
     step.graph.output = step.pick(&kinds)(&mut step, x);
     step.graph

@@ -20,6 +20,8 @@ pub(super) struct RandomGraph {
     pub(super) is_rounded: bool,
     /// For graphs that are never run.
     pub(super) has_extreme_numbers: bool,
+    /// So many of the first nodes are written last, so that the file is unsorted.
+    nodes_moved_back: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -36,7 +38,10 @@ pub(super) struct Node {
 pub(super) enum Data {
     Int(i64),
     Ints(Vec<i64>),
+    Float(f32),
     Floats(Vec<f32>),
+    /// The elements of a constant of this type, INT8 or UINT8.
+    Bytes(u64, Vec<u8>),
     Text(&'static str),
     Texts(Vec<&'static str>),
     /// A list of integers as a tensor.
@@ -67,6 +72,7 @@ impl RandomGraph {
             output: String::new(),
             is_rounded: false,
             has_extreme_numbers: false,
+            nodes_moved_back: *[0, 0, 1, 3].choose(rng).unwrap(),
         }
     }
 
@@ -84,7 +90,8 @@ impl RandomGraph {
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut graph = vec![text(2, "random"), message(12, &value(&self.output, &Type::Any(FLOAT)))];
-        graph.extend(self.nodes.iter().map(|node| message(1, &node.to_bytes())));
+        let (first, rest) = self.nodes.split_at(self.nodes.len().min(self.nodes_moved_back));
+        graph.extend(rest.iter().chain(first).map(|node| message(1, &node.to_bytes())));
         graph.extend(self.constants.iter().map(|(name, dims, data)| message(5, &tensor(name, dims, data))));
         for (dims, (name, _)) in self.inputs.iter().zip(&self.values) {
             let dim =
@@ -93,7 +100,14 @@ impl RandomGraph {
             graph.push(message(11, &[text(1, name), message(2, &message(1, &kind.concat()))].concat()));
         }
         let opset = |domain, version| message(8, &[text(1, domain), number(2, version)].concat());
-        [number(1, 10), message(7, &graph.concat()), opset("", self.opset), opset("ai.onnx.ml", 3)].concat()
+        [
+            number(1, 10),
+            message(7, &graph.concat()),
+            opset("", self.opset),
+            opset("ai.onnx.ml", 3),
+            opset("com.microsoft", 1),
+        ]
+        .concat()
     }
 }
 
@@ -115,6 +129,8 @@ impl Node {
         for (name, data) in &self.attributes {
             let (kind, value) = match data {
                 Data::Int(int) => (2, integers(3, &[*int])),
+                Data::Float(float) => (1, [&[0x15], &float.to_le_bytes()[..]].concat()),
+                Data::Bytes(..) => panic!("{name} is no attribute"),
                 Data::Text(word) => (3, text(4, word)),
                 Data::Tensor(ints) => (4, message(5, &tensor("", &[ints.len() as i64], data))),
                 Data::Floats(floats) => (6, message(7, bytemuck::cast_slice(floats))),
@@ -132,6 +148,7 @@ fn tensor(name: &str, dims: &[i64], data: &Data) -> Vec<u8> {
         Data::Floats(floats) => (FLOAT, message(4, bytemuck::cast_slice(floats))),
         Data::Ints(ints) => (INT64, message(9, bytemuck::cast_slice(ints))),
         Data::Tensor(ints) => (INT64, integers(7, ints)),
+        Data::Bytes(kind, bytes) => (*kind, message(9, bytes)),
         other => panic!("{other:?} is no tensor"),
     };
     [text(8, name), integers(1, dims), number(2, kind), elements].concat()

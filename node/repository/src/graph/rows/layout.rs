@@ -71,7 +71,7 @@ fn quotient(whole: &[Dim], part: &[Dim]) -> Option<i64> {
     let elements = |dims: &[Dim]| {
         dims.iter().try_fold(1_i64, |product, dim| match *dim {
             Dim::Fixed(length @ 1..) | Dim::Rows(length) => product.checked_mul(length),
-            Dim::Fixed(_) | Dim::Unknown => None,
+            Dim::Fixed(_) | Dim::Unknown | Dim::Padded(_) => None,
         })
     };
     let (whole, part) = (elements(whole)?, elements(part)?);

@@ -4,11 +4,12 @@
 
 use super::{
     call::{Call, Shapes},
-    classical, layers, layout,
+    classical, layers, layout, quantized, text,
 };
 use crate::graph::Operation;
 
 const ML_DOMAIN: &str = "ai.onnx.ml";
+const MICROSOFT_DOMAIN: &str = "com.microsoft";
 
 #[derive(Clone, Copy)]
 pub(super) struct Rule {
@@ -21,7 +22,11 @@ pub(super) struct Rule {
 }
 
 /// Whether equal inputs are known to give equal outputs.
-pub(super) fn is_deterministic(Operation { operator, domain, inputs, .. }: &Operation) -> bool {
+pub(super) fn is_deterministic(operation: &Operation) -> bool {
+    let Operation { operator, domain, inputs, .. } = operation;
+    if domain == MICROSOFT_DOMAIN {
+        return rule(operation).is_some();
+    }
     let is_random = operator.starts_with("Random")
         || matches!(operator.as_str(), "Bernoulli" | "Multinomial")
         // Its third input can turn training on.
@@ -46,6 +51,19 @@ pub(super) fn rule(operation: &Operation) -> Option<Rule> {
             _ => return None,
         });
     }
+    if operation.domain == MICROSOFT_DOMAIN {
+        return Some(match operation.operator.as_str() {
+            "Tokenizer" => unary(text::tokenizer),
+            "QGemm" => variadic(quantized::gemm),
+            "QLinearAdd" | "QLinearMul" => variadic(quantized::elementwise),
+            "QLinearConcat" => variadic(quantized::concat),
+            "QLinearLeakyRelu" | "QLinearSigmoid" => unary(quantized::activation),
+            "QLinearSoftmax" => unary(quantized::softmax),
+            "QLinearAveragePool" => unary(quantized::pool),
+            "QLinearGlobalAveragePool" => unary(quantized::global_pool),
+            _ => return None,
+        });
+    }
     Some(match operation.operator.as_str() {
         "Abs" | "Atan" | "Cast" | "Ceil" | "Celu" | "Clip" | "Cos" | "Dropout" | "Elu" | "Erf" | "Exp"
         | "Floor" | "Gelu" | "HardSigmoid" | "HardSwish" | "Identity" | "IsInf" | "IsNaN" | "LeakyRelu"
@@ -64,6 +82,10 @@ pub(super) fn rule(operation: &Operation) -> Option<Rule> {
         "LayerNormalization" => unary(layers::layer_norm),
         "BatchNormalization" | "InstanceNormalization" | "LRN" => unary(layers::channel_norm),
         "DequantizeLinear" | "QuantizeLinear" => unary(layers::quantize),
+        "QLinearConv" => unary(quantized::conv),
+        "QLinearMatMul" => variadic(quantized::mat_mul),
+        "StringNormalizer" => unary(text::string_normalizer),
+        "TfIdfVectorizer" => unary(text::tf_idf),
         "MatMul" => variadic(layers::mat_mul),
         "Gemm" => variadic(layers::gemm),
         "Conv" => unary(layers::conv),

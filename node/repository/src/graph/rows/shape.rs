@@ -13,6 +13,8 @@ pub(super) enum Dim {
     Rows(i64),
     /// Independent of the rows and their number. Two of these need not be equal.
     Unknown,
+    /// The tokens of the longest row. Shorter rows are filled up with this ASCII character.
+    Padded(u8),
 }
 
 pub(super) type Shape = Vec<Dim>;
@@ -45,7 +47,7 @@ impl Dim {
         match (self, inner) {
             (Self::Fixed(1), dim) => Some(dim),
             (Self::Rows(factor), Self::Fixed(length @ 1..)) => factor.checked_mul(length).map(Self::Rows),
-            (Self::Rows(_), _) | (_, Self::Rows(_)) => None,
+            (Self::Rows(_) | Self::Padded(_), _) | (_, Self::Rows(_) | Self::Padded(_)) => None,
             (Self::Fixed(outer), Self::Fixed(inner)) => outer.checked_mul(inner).map(Self::Fixed),
             _ => Some(Self::Unknown),
         }
@@ -80,6 +82,10 @@ impl Value {
 
     pub(super) fn has_rows(&self) -> bool {
         self.shape.as_deref().and_then(row_axis).is_some()
+    }
+
+    pub(super) fn is_padded(&self) -> bool {
+        self.shape.iter().flatten().any(|dim| matches!(dim, Dim::Padded(_)))
     }
 
     pub(super) fn has_row_count(&self) -> bool {

@@ -1,0 +1,38 @@
+//! Rules for the operators that turn texts into counts of their words, as scikit-learn's vectorizers are exported.
+
+use super::{
+    call::{Call, Shapes},
+    layers,
+    shape::Dim,
+};
+
+/// Whether the operator passes a tokenizer's padding on, or ignores it.
+pub(super) fn takes_padding(call: &Call<'_>) -> bool {
+    match (call.operator(), call.shape(0)) {
+        ("Flatten" | "Identity", _) => true,
+        // Padding that the vocabulary lacks is in no n-gram.
+        ("TfIdfVectorizer", Some([_, Dim::Padded(pad)])) => {
+            call.operation.attribute("pool_strings").is_some_and(|pool| pool.characters >> pad & 1 == 0)
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn string_normalizer(call: &Call<'_>) -> Shapes {
+    // A stop word's element is removed. Of a matrix, only a single row is accepted.
+    let has_stop_words = call.operation.attribute("stopwords").is_some_and(|words| words.count > 0);
+    layers::same_shape(call).filter(|shapes| !has_stop_words && shapes[0].len() == 1)
+}
+
+pub(super) fn tokenizer(call: &Call<'_>) -> Shapes {
+    let &[pad @ ..128] = call.text("pad_value") else { return None };
+    // Empty texts get their marks only beside one that has tokens.
+    let shape = call.shape(0).filter(|_| call.int("mark", 0) == 0)?;
+    Some(vec![[shape, &[Dim::Padded(pad)]].concat()])
+}
+
+pub(super) fn tf_idf(call: &Call<'_>) -> Shapes {
+    // A list is a single sequence.
+    let [rows, _] = *call.shape(0)? else { return None };
+    Some(vec![vec![rows, Dim::Unknown]])
+}
