@@ -118,6 +118,16 @@ def joined(site: CabledSite, mbit: int) -> str:
     return f"{statistics.median(after('uncordon') / after('cordon') for _ in range(2 * PAIRS)):.2f}"
 
 
+def overtaking(site: CabledSite, mbit: int) -> str:
+    """Photographs of 200 KB with a timeout of 1 s beside an occasional 30 MB: failed of 40; of the 2 large ones"""
+    gateway, photos, large = pair(site, mbit), [], []
+    for count in range(40):
+        large += site.start(gateway, upload(30_000_000)) if count % 20 == 0 else []
+        time.sleep(0.25)
+        photos += site.start(gateway, upload(200_000).with_header("X-Request-Timeout-Ms", "1000"))
+    return "; ".join(str(sum(future.result().status != 200 for future in futures)) for futures in (photos, large))
+
+
 @contextmanager
 def repeating(site: CabledSite, work: Callable[[], object], callers: int) -> Iterator[None]:
     stop = threading.Event()
@@ -169,7 +179,8 @@ def parts(site: CabledSite, mbit: int) -> str:
     return "; ".join(f"{ratio:.2f}" for ratio in [*ratios, beside(push, 1)])
 
 
-ROWS = {row.__name__: row for row in [*links_proxy.ROWS, overload, gateways, loss, change, responses, burst, joined, parts]}
+OWN_ROWS = [overload, gateways, loss, change, responses, burst, joined, overtaking, parts]
+ROWS = {row.__name__: row for row in [*links_proxy.ROWS, *OWN_ROWS]}
 
 
 def main() -> None:

@@ -1,8 +1,10 @@
 //! Decides which transfer to one peer sends its next slice, and which is rejected. Pure.
 //!
-//! Each *lane* sends its transfers one after the other, ordered by self-clocked fair queueing between callers. The
-//! lanes share the link by stride scheduling. A *window* limits the bytes that are granted but not acknowledged, since
-//! nothing can overtake those.
+//! Parts have a *lane*, and so has each range of sizes. A lane sends its transfers one after the other, ordered by
+//! self-clocked fair queueing between callers. The lanes share the link by stride scheduling, so a short transfer
+//! overtakes a long one that has begun, and cannot starve it.
+//!
+//! A *window* limits the bytes that are granted but not acknowledged, since nothing can overtake those.
 
 mod partial;
 
@@ -15,8 +17,11 @@ use super::{
     rate::{Rate, RateMeter},
 };
 
-/// Transfers up to this size overtake larger ones. That is 11 ms at 100 Mbit/s.
+/// The largest transfer of the first range of sizes. That is 11 ms at 100 Mbit/s.
 pub(super) const SMALL_BYTES_MAX: usize = 128 << 10;
+
+/// The number of ranges. Each reaches four times as far as the one before, and the last begins at 32 MiB.
+pub(super) const SIZE_RANGES: usize = 6;
 
 /// The line's share of a contended link, as a multiple of another lane's.
 const LINE_WEIGHT: u64 = 32;
@@ -91,7 +96,7 @@ pub(super) enum Decision {
 /// The transfers to one peer. Whoever holds their payloads bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    lanes: [Lane; 4],
+    lanes: [Lane; PARTIAL + 1],
     pub(super) meter: RateMeter,
     /// The round-trip time of the idle link.
     pub(super) min_rtt: Duration,
@@ -100,10 +105,18 @@ pub(super) struct Queue {
     pub(super) last_part_at: Option<Instant>,
 }
 
-const LINE: usize = 0;
-const SMALL: usize = 1;
-const LARGE: usize = 2;
-const PARTIAL: usize = 3;
+// The lanes before these are the ranges of sizes.
+const LINE: usize = SIZE_RANGES;
+const PARTIAL: usize = LINE + 1;
+
+pub(super) fn size_range(bytes: usize) -> usize {
+    (0..SIZE_RANGES - 1).take_while(|range| SMALL_BYTES_MAX << (2 * range) < bytes).count()
+}
+
+/// Returns the bytes that other ranges send while `range` sends its `own`, given the backlog of each.
+pub(super) fn sent_beside(range: usize, own: usize, backlog: impl Fn(usize) -> usize) -> usize {
+    (0..SIZE_RANGES).filter(|other| *other != range).map(|other| backlog(other).min(own)).sum()
+}
 
 #[derive(Debug, Default)]
 struct Lane {
@@ -204,8 +217,13 @@ impl Queue {
         let lane = &self.lanes[ticket.lane];
         let ahead = lane.ahead_of(ticket);
         let measured = lane.rate(now);
+        let own = ahead + demand.bytes;
+        // A lane's measured rate allows for the other lanes.
+        let is_shared = measured.is_none() && !demand.is_line;
+        let backlog = |range: usize| self.lanes[range].entries.values().map(Entry::backlog).sum();
+        let beside = if is_shared { sent_beside(ticket.lane, own, backlog) } else { 0 };
         // No request is risked to find out whether an old rate still holds: the balancer sends a probe for that.
-        let time = measured.or(self.meter.rate()).unwrap_or(Rate::GIGABIT).time_for(ahead + demand.bytes);
+        let time = measured.or(self.meter.rate()).unwrap_or(Rate::GIGABIT).time_for(own + beside);
         // An idle lane takes any request, which corrects a wrong rate.
         let may_reject = measured.is_some() && ahead > 0;
         let queued_calls = self.lanes[..PARTIAL].iter().map(|lane| lane.entries.len() as u64).sum();
@@ -276,7 +294,8 @@ impl Queue {
             return None;
         }
         let complete = heads.into_iter().take(PARTIAL).flatten();
-        let Some(next) = complete.min_by_key(|head| self.pass_after(head.lane, bytes)) else {
+        let Some(next) = complete.min_by_key(|head| (self.pass_after(head.lane, bytes), head.lane != LINE))
+        else {
             return heads[PARTIAL]
                 .map(|ticket| (ticket, Decision::Send(self.grant_partial(ticket, bytes, now))));
         };
@@ -333,11 +352,7 @@ impl Queue {
     }
 
     fn next_ticket(&self, demand: &Demand) -> Ticket {
-        let index = match demand.bytes {
-            _ if demand.is_line => LINE,
-            ..=SMALL_BYTES_MAX => SMALL,
-            _ => LARGE,
-        };
+        let index = if demand.is_line { LINE } else { size_range(demand.bytes) };
         let lane = &self.lanes[index];
         let previous = lane.entries.iter().rfind(|(_, entry)| entry.demand.caller == demand.caller);
         let start = previous.map_or(0, |(ticket, _)| ticket.finish).max(lane.virtual_time);

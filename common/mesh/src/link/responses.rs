@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{
     demand::{Demand, Forecast},
-    queue::SMALL_BYTES_MAX,
+    queue::{SIZE_RANGES, SMALL_BYTES_MAX, sent_beside, size_range},
     rate::{Rate, RateMeter},
 };
 
@@ -54,16 +54,30 @@ impl Arrivals {
 #[derive(Debug, Default)]
 pub(super) struct Responses {
     pub(super) arrivals: Arrivals,
-    /// The expected bytes of the calls in flight.
-    pub(super) expected: usize,
+    /// The expected bytes of the calls in flight, by the lane in which the peer sends them.
+    expected: [usize; SIZE_RANGES],
 }
 
 impl Responses {
+    pub(super) fn expect(&mut self, bytes: usize) {
+        self.expected[size_range(bytes)] += bytes;
+    }
+
+    pub(super) fn forget(&mut self, bytes: usize) {
+        self.expected[size_range(bytes)] -= bytes;
+    }
+
+    /// Returns the expected bytes that arrive before a further response of `bytes` is complete.
+    fn ahead_of(&self, bytes: usize) -> usize {
+        let range = size_range(bytes);
+        self.expected[range] + sent_beside(range, self.expected[range] + bytes, |other| self.expected[other])
+    }
+
     /// Extends the forecast of a request by its response. The two directions drain at the same time.
     pub(super) fn extend(&self, request: Forecast, demand: &Demand, now: Instant) -> Forecast {
         let measured = self.arrivals.meter.confirmed_rate(now);
         let rate = self.arrivals.meter.rate().unwrap_or(Rate::GIGABIT);
-        let wait = rate.time_for(if demand.is_line { 0 } else { self.expected });
+        let wait = rate.time_for(if demand.is_line { 0 } else { self.ahead_of(demand.response_bytes) });
         let time = request.time.max(wait) + rate.time_for(demand.response_bytes);
         let may_reject =
             measured.is_some() && request.time < wait && self.arrivals.any_within(IDLE_AFTER, now);

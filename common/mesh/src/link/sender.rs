@@ -104,7 +104,7 @@ impl Sender {
                 state.rejections += 1;
                 return Err(transfer.reject(late_by));
             }
-            state.responses.expected += demand.response_bytes;
+            state.responses.expect(demand.response_bytes);
             state.queue.min_rtt = min_rtt;
             Ok(demand.has_large_payload().then(|| state.queue.enqueue(demand, now)))
         })?;
@@ -205,7 +205,7 @@ impl Sender {
 impl Drop for Sender {
     fn drop(&mut self) {
         self.leave(false);
-        lock(&self.link.state).responses.expected -= self.transfer.demand.response_bytes;
+        lock(&self.link.state).responses.forget(self.transfer.demand.response_bytes);
     }
 }
 

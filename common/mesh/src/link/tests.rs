@@ -188,6 +188,50 @@ fn callers_take_turns() {
 }
 
 #[test]
+fn a_transfer_overtakes_any_that_is_four_times_as_long_and_cannot_starve_it() {
+    for seed in seeds(20) {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let short_bytes = 2_f64.powf(rng.random_range(15.0..22.0)) as usize;
+        let long_bytes = (short_bytes * rng.random_range(5..16)).max(1 << 20);
+        let mut cable = Cable::new(Rate::FAST_ETHERNET);
+        let [short_alone, long_alone] = [short_bytes, long_bytes].map(|bytes| cable.rate.time_for(bytes));
+        let (long, began) = (cable.send(long_bytes, 1).unwrap(), cable.now);
+        cable.pass(ms(5));
+        let forecast =
+            cable.queue.forecast(&Demand { bytes: short_bytes, ..Demand::default() }, cable.now).time;
+        while !cable.delivered.contains(&long) {
+            let short = cable.send(short_bytes, rng.random_range(1..3)).unwrap();
+            let took = cable.until_delivered(short);
+            // Nothing overtakes what is in the window.
+            assert!(took < 3 * short_alone + ms(60), "seed {seed}: {short_bytes} bytes took {took:?}");
+        }
+        assert!((short_alone..3 * short_alone).contains(&forecast), "seed {seed}: {forecast:?}");
+        assert!(cable.now - began < 2 * (long_alone + short_alone) + ms(100), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_overload_of_mixed_sizes_keeps_the_goodput() {
+    for seed in seeds(5) {
+        let (rng, mut cable) = (&mut StdRng::seed_from_u64(seed), Cable::new(Rate::FAST_ETHERNET));
+        let (mut sizes, began, mut in_time) = (BTreeMap::new(), cable.now, 0);
+        while cable.now < began + 6 * TIMEOUT {
+            let bytes = 2_f64.powf(rng.random_range(17.0..23.0)) as usize;
+            let demand = Demand { bytes, caller: rng.random_range(0..3), ..Demand::default() };
+            sizes.extend(cable.offer(demand, ms(5_000)).map(|ticket| (ticket, bytes)));
+            let next_at = cable.now + cable.rate.time_for(bytes) * 2 / 3;
+            while cable.now < next_at {
+                cable.step();
+                let timely = cable.delivered.drain(..).filter(|ticket| cable.now <= cable.deadlines[ticket]);
+                in_time += timely.map(|ticket| sizes[&ticket]).sum::<usize>();
+            }
+        }
+        let goodput = cable.rate.time_for(in_time).div_duration_f64(cable.now - began);
+        assert!(goodput > 0.9, "seed {seed}: {goodput}");
+    }
+}
+
+#[test]
 fn a_part_and_a_small_call_overtake_a_transfer_that_has_begun() {
     let mut cable = Cable::new(Rate::FAST_ETHERNET);
     let first = cable.part();
@@ -224,9 +268,10 @@ fn an_overtaken_transfer_keeps_moving_and_no_part_is_rejected() {
 #[test]
 fn a_stalled_transfer_holds_up_no_other_and_both_keep_moving_when_it_resumes() {
     let mut cable = Cable::new(Rate::FAST_ETHERNET);
-    let [stalled, second, third] = [64_000_000, TENSOR, IMAGE].map(|bytes| cable.send(bytes, 0).unwrap());
+    let [stalled, second, third] =
+        [30_000_000, 9_000_000, 30_000_000].map(|bytes| cable.send(bytes, 0).unwrap());
     cable.stalled = Some((stalled, Vec::new()));
-    assert!(cable.until_delivered(second) < ms(350));
+    assert!(cable.until_delivered(second) < ms(1_100));
     for slice in cable.stalled.take().unwrap().1 {
         cable.queue.acknowledge(slice, cable.now);
     }
@@ -237,9 +282,11 @@ fn a_stalled_transfer_holds_up_no_other_and_both_keep_moving_when_it_resumes() {
 
 #[test]
 fn an_idle_link_takes_any_request_which_corrects_its_rate() {
-    let mut cable = Cable::new(Rate(1_175_000));
-    cable.rate = Rate::GIGABIT;
+    let mut cable = Cable::unmeasured(Rate(5_000_000));
     let demand = Demand { bytes: 64_000_000, ..Demand::default() };
+    let slow = cable.send(demand.bytes, 0).unwrap();
+    cable.until_delivered(slow);
+    cable.rate = Rate::GIGABIT;
     let first = cable.offer(demand, ms(3_000)).unwrap();
     assert_eq!(cable.offer(demand, ms(3_000)), None);
     cable.until_delivered(first);
@@ -320,9 +367,13 @@ fn a_call_is_rejected_if_the_responses_ahead_of_its_own_fill_its_timeout() {
     let now = since + Rate::FAST_ETHERNET.time_for(IMAGE);
     responses.arrivals.record(Arrival { bytes: IMAGE, frame_bytes: IMAGE, since }, now);
     let mut is_rejected = |ahead, now| {
-        responses.expected = ahead * IMAGE;
+        (0..ahead).for_each(|_| responses.expect(IMAGE));
         let demand = Demand { response_bytes: IMAGE, deadline: Some(now + TIMEOUT), ..Demand::default() };
-        responses.extend(Forecast::default(), &demand, now).late_by.is_some()
+        let small = Demand { response_bytes: 200_000, deadline: Some(now + ms(1_000)), ..demand };
+        assert_eq!(responses.extend(Forecast::default(), &small, now).late_by, None, "it overtakes them");
+        let is_rejected = responses.extend(Forecast::default(), &demand, now).late_by.is_some();
+        (0..ahead).for_each(|_| responses.forget(IMAGE));
+        is_rejected
     };
     assert_eq!(
         [is_rejected(10, now), is_rejected(30, now), is_rejected(30, now + ms(500))],

@@ -51,7 +51,7 @@ impl Shards {
 async fn calls_of_two_shards_are_delivered_in_order_and_a_part_overtakes_them() {
     let (shards, order) = (Shards::connected().await, Mutex::new(Vec::new()));
     let calls =
-        [("first", 0, LARGE), ("second", 1, LARGE / 2), ("third", 0, LARGE / 2), ("part", 1, LARGE / 4)];
+        [("first", 0, LARGE / 2), ("second", 1, LARGE / 3), ("third", 0, LARGE / 3), ("part", 1, LARGE / 4)];
     join_all(calls.map(async |(name, shard, bytes)| {
         let transfer = shards.echo(shard, bytes, name == "part").await;
         order.lock().unwrap().push((transfer.delivered_at().unwrap(), name));
