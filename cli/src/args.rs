@@ -208,6 +208,8 @@ impl Cli {
     pub(crate) fn run(self) -> Outcome {
         if matches!(self.command, Command::Up(_) | Command::Node(_) | Command::Models(_)) {
             environment::complete();
+        } else if matches!(self.command, Command::Gateway(_)) {
+            environment::use_small_pages();
         }
         match self.command {
             Command::Demo(args) => commands::demo::run(args),

@@ -29,3 +29,9 @@ pub(crate) fn complete() {
     let missing = [NO_TELEMETRY, HUGE_PAGES].into_iter().filter(|(name, _)| env::var_os(name).is_none());
     let _not_begun = anew.args(arguments).envs(missing).exec();
 }
+
+/// Turns huge pages off, for a process without models. Each thread's first allocation would take 2 MiB.
+pub(crate) fn use_small_pages() {
+    // Where the system refuses, the process only takes more memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}

@@ -116,7 +116,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        // quinn only sizes its buffers by this, for segments of the largest size. The kernel merges at most 64 KiB.
+        self.state.gro_segments().min((1_usize << 16).div_ceil(usize::from(crate::MTU_MAX)))
     }
 
     fn may_fragment(&self) -> bool {
