@@ -100,6 +100,11 @@ real *args="":
     cargo test --workspace --no-run --quiet
     tests/real/run {{args}}
 
+# A node that shares its cores and its memory. Arguments go to pytest.
+resources *args="":
+    cargo test --workspace --no-run --quiet
+    tests/resources/run {{args}}
+
 # Published models as today's exporters write them, against their makers' libraries. Installs PyTorch.
 exports *args="":
     cargo test --workspace --no-run --quiet
@@ -221,10 +226,10 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), balancing, latency, links, pipeline, rows, rpc, gateway, forms, engine, hop, generate, station, jobs, copies, failover, upstreams, members, chunks, address, teach, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), balancing, latency, links, pipeline, resources, rows, rpc, gateway, forms, engine, hop, generate, station, jobs, copies, failover, upstreams, members, chunks, address, teach, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --release -p lineside -p lineside-bench --features lineside-bench/tonic-peer
-    {{ if what =~ '^(balancing|generate|latency|links|pipeline|rows|teach|station)$' { "tests/bench/peers/" + what } else if what =~ '^(upstreams|members|chunks|address|hop)$' { "PYTHONPATH=tests/python python3 -B tests/bench/peers/" + what + ".py target/release/lineside" } else { "target/release/lineside-bench " + what } }} {{args}}
+    {{ if what =~ '^(balancing|generate|latency|links|pipeline|resources|rows|teach|station)$' { "tests/bench/peers/" + what } else if what =~ '^(upstreams|members|chunks|address|hop)$' { "PYTHONPATH=tests/python python3 -B tests/bench/peers/" + what + ".py target/release/lineside" } else { "target/release/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 profile dir="target/profile":

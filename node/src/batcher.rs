@@ -271,9 +271,9 @@ impl<J> Batcher<J> {
     }
 
     /// Removes the newest request of the highest `rank`. Requests ranked `None` are exempt.
-    pub(crate) fn shed_by(
+    pub(crate) fn shed_by<R: Ord>(
         &mut self,
-        rank: impl Fn(&J, &RequestMeta) -> Option<usize>,
+        rank: impl Fn(&J, &RequestMeta) -> Option<R>,
     ) -> Option<WaitingRequest<J>> {
         // Requests of a sequence are never shed: their successors depend on them.
         let candidates = self.ready.iter().filter(|(_, item)| item.request.meta.sequence.is_none());
@@ -281,6 +281,12 @@ impl<J> Batcher<J> {
             candidates.filter_map(|(id, item)| Some((rank(&item.request.job, &item.request.meta)?, *id)));
         let (_, id) = ranked.max()?;
         self.remove_ready(id)
+    }
+
+    /// Counts the ready requests that would run before a new one with this priority and deadline.
+    pub(crate) fn count_ahead(&self, priority: u8, deadline: Instant) -> usize {
+        let key = Key { level: self.rules.level(priority).saturating_add(1), deadline, id: self.next_id };
+        self.ready.values().filter(|item| item.key < key).count()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -98,6 +98,12 @@ impl Slot {
         Some(result)
     }
 
+    /// Returns when the run is aborted at the latest, or `None` if it has been.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let state = self.lock();
+        state.running.iter().map(|call| call.deadline).max().filter(|_| !state.stopped)
+    }
+
     /// Ends the run, makes the session reusable, and returns whether the run was aborted.
     pub(crate) fn end(&self) -> bool {
         let mut state = self.lock();
@@ -186,7 +192,7 @@ impl WatchedVersion {
         let again = job.permit.retry_after().as_millis();
         let text = format!(
             "this node is full, and after {ms} ms in its queue the request was dropped for one of a higher \
-             priority, or from a caller with fewer queued; nothing was run"
+             priority, or of a model or a caller with fewer queued; nothing was run"
         );
         let fault =
             Fault::new(FaultCode::Busy, text).retry_after_ms(u64::try_from(again).unwrap_or(u64::MAX).max(1));
@@ -336,8 +342,7 @@ impl Canceller {
 impl Canceller {
     /// Sheds a queued call on the current thread, in favour of a new one.
     ///
-    /// The lowest priority is shed first, and on a tie a call of the new call's model. Returns `false` if no call
-    /// matches, or a session holds the batcher's lock.
+    /// Returns `false` if no call matches.
     pub(crate) fn shed(&self, filter: &ShedFilter, now: Instant) -> bool {
         let versions = self.shared.versions.load();
         let mut ranked: Vec<_> =

@@ -9,11 +9,14 @@
 //! The choice is made for each run. A request that arrives meanwhile starts at once and shares the cores until that run
 //! or shard ends. It waits only if its own session is lent, and then for one shard.
 //!
+//! A run that is too large for the memory budget is halved, if its rows may be split.
+//!
 //! An inspection makes its choice as if there were no other work, which pauses before its next run or shard.
 
 mod cores;
 mod instances;
 mod run_times;
+mod runner;
 mod split;
 
 use std::{cell::Cell, sync::Arc, time::Duration};
@@ -22,16 +25,16 @@ use lineside_node_repository::Signature;
 use lineside_node_runtime::{
     backend::{RunError, Session, Stopper},
     line::LinePermit,
-    measure::RunTime,
+    run_budget::Shortage,
 };
 use lineside_wire::Tensor;
-use tokio::time::Instant;
 
 use self::cores::CorePermit;
 pub(crate) use self::{
     cores::Cores,
-    instances::{Elasticity, Instances, LockedSession},
+    instances::{Elasticity, Instances},
     run_times::LONG_RUN,
+    runner::Runner,
 };
 use crate::{cancellation::Slot, queue::ModelQueue, reply::SavedTime};
 
@@ -44,6 +47,7 @@ pub(crate) struct ElasticSession<'a> {
     instances: &'a Instances,
     /// Stops borrowed sessions together with the worker's own.
     slot: &'a Slot,
+    runner: Runner<'a>,
     saved: SavedTime,
     own_core: OwnCore<'a>,
     _reserved: Option<LinePermit<'a>>,
@@ -81,7 +85,8 @@ impl<'a> ElasticSession<'a> {
         let own_core =
             OwnCore { cores, permit: cores.occupy(instances.threads), queue, paused: Cell::default() };
         own_core.give_way();
-        Self { own, instances, slot, saved: SavedTime::default(), own_core, _reserved: reserved }
+        let runner = Runner::new(instances, slot, queue, is_line);
+        Self { own, instances, slot, runner, saved: SavedTime::default(), own_core, _reserved: reserved }
     }
 
     /// Returns how long the request has yielded to inspections.
@@ -101,21 +106,24 @@ impl<'a> ElasticSession<'a> {
         let (wide, cores) = (&self.instances.wide, self.own_core.cores);
         let has_few_shards = |threads: u32| shards < SHARDS_PER_CORE_MIN * u64::from(threads);
         wide.as_ref().is_some_and(|(wide, threads)| {
-            has_few_shards(*threads) && !wide.is_broken() && cores.are_others_idle()
+            has_few_shards(*threads)
+                && !wide.is_broken()
+                && cores.are_others_idle()
+                && !cores.contention.is_on()
         })
     }
 
     /// Runs on the wide session. Returns `None` if the run is short or another core is busy.
     fn run_wide(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Option<Result<Vec<Tensor>, RunError>> {
         let (wide, threads) = self.instances.wide.as_ref()?;
-        if !self.instances.times().wants_wide(input_bytes(inputs)) {
+        // The threads of its pool keep their low priority, and the run would wait for the slowest.
+        if self.own_core.cores.contention.is_on() || !self.instances.times().wants_wide(input_bytes(inputs)) {
             return None;
         }
         let _cores = self.own_core.cores.borrow_all()?;
         let mut wide = wide.borrow()?;
         let ran =
-            self.slot.with_stopper(&wide.session.stopper(), || timed(wide.session.as_mut(), inputs, wanted));
-        wide.count_memory();
+            self.slot.with_stopper(&wide.stopper(), || self.runner.timed(wide.as_mut(), inputs, wanted));
         let Some((outputs, run)) = ran else { return Some(Err(RunError::Stopped)) };
         if outputs.is_ok() {
             let one_core = self.instances.times().ran_wide(run, *threads);
@@ -128,8 +136,21 @@ impl<'a> ElasticSession<'a> {
         if let Some(outputs) = self.run_wide(inputs, wanted) {
             return outputs;
         }
-        let (outputs, run) = timed(self.own, inputs, wanted);
+        let (outputs, run) = self.runner.timed(self.own, inputs, wanted);
         outputs.inspect(|_| self.instances.times().ran(run))
+    }
+
+    /// Runs on as many cores as are idle and pay.
+    fn run_elastic(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        self.own_core.give_way();
+        let shards = self.instances.splitting.shards_max(inputs);
+        // The fast path for most small requests: no lock and no clock read.
+        if shards < 2 && self.instances.wide.is_none() {
+            return self.runner.run(self.own, inputs, wanted);
+        }
+        let splits = 2 <= shards && !self.prefers_wide(shards);
+        let outputs = splits.then(|| self.run_split(inputs, wanted, shards)).flatten();
+        outputs.unwrap_or_else(|| self.run_whole(inputs, wanted))
     }
 }
 
@@ -151,38 +172,35 @@ impl Session for ElasticSession<'_> {
         self.own_core.cores.line().expects_part()
     }
 
+    fn within_budget(&self, work: &mut dyn FnMut() -> bool) -> Result<(), RunError> {
+        self.runner.within_budget(|| work().then_some(()).ok_or(())).map(drop)
+    }
+
     fn threads(&self) -> usize {
         if self.instances.is_enabled { 1 + self.own_core.cores.idle() } else { 1 }
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
-        self.own_core.give_way();
-        let shards = self.instances.splitting.shards_max(inputs);
-        // The fast path for most small requests: no lock and no clock read.
-        if shards < 2 && self.instances.wide.is_none() {
-            return self.own.run(inputs, wanted);
+        match self.run_elastic(inputs, wanted) {
+            // Otherwise a request that an idle node splits would fail for good on a busy one.
+            Err(error) if is_too_large(&error) => self.run_halves(inputs, wanted).unwrap_or(Err(error)),
+            result => result,
         }
-        let splits = 2 <= shards && !self.prefers_wide(shards);
-        let outputs = splits.then(|| self.run_split(inputs, wanted, shards)).flatten();
-        outputs.unwrap_or_else(|| self.run_whole(inputs, wanted))
     }
 
     fn run_each(&mut self, batches: &[Vec<Tensor>], wanted: &[usize]) -> Result<Vec<Vec<Tensor>>, RunError> {
-        if batches.len() < 2 || self.threads() == 1 || self.prefers_wide(batches.len() as u64) {
-            return batches.iter().map(|inputs| self.run(inputs, wanted)).collect();
+        if batches.len() > 1 && self.threads() > 1 && !self.prefers_wide(batches.len() as u64) {
+            let ran = self.run_shards(batches, wanted);
+            if !ran.as_ref().is_err_and(is_too_large) {
+                return ran.map(|(outputs, _)| outputs);
+            }
         }
-        self.run_shards(batches, wanted).map(|(outputs, _)| outputs)
+        batches.iter().map(|inputs| self.run(inputs, wanted)).collect()
     }
 }
 
-fn timed(
-    session: &mut dyn Session,
-    inputs: &[Tensor],
-    wanted: &[usize],
-) -> (Result<Vec<Tensor>, RunError>, RunTime) {
-    let begun = Instant::now();
-    let outputs = session.run(inputs, wanted);
-    (outputs, RunTime { input_bytes: input_bytes(inputs), took: begun.elapsed() })
+fn is_too_large(error: &RunError) -> bool {
+    Shortage::of(error) == Some(Shortage::TooLarge)
 }
 
 fn input_bytes(tensors: &[Tensor]) -> u64 {

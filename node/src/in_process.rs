@@ -19,6 +19,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     cancellation::Canceller,
+    queue::Caller,
     reply::{Failed, Inferred, Reply},
     service::{ModelCall, NodeService},
 };
@@ -77,6 +78,18 @@ impl NodeService {
         payload: &PayloadBuilder,
         context: &CallContext,
     ) -> Option<InProcessCall> {
+        self.infer_for(0, params, payload, context)
+    }
+
+    /// Like [`Self::infer`], for a gateway's client with a share of its own in a full queue.
+    #[must_use]
+    pub fn infer_for(
+        &self,
+        client: u16,
+        params: &InferParams,
+        payload: &PayloadBuilder,
+        context: &CallContext,
+    ) -> Option<InProcessCall> {
         let node_state = &self.node_state;
         let is_sendable = Limits::default().check_payload(payload.length()).is_ok()
             && string_bytes(params, context) <= STRING_BYTES_MAX;
@@ -88,7 +101,7 @@ impl NodeService {
         let cancelled = Cancelled::default();
         let arrived = Instant::now();
         let call = ModelCall {
-            caller: node_state.node.into(),
+            caller: Caller::from(node_state.node).on_behalf_of(client),
             deadline: context.timeout_us.and_then(|us| arrived.checked_add(Duration::from_micros(us))),
             context: context.clone(),
             payload: payload.clone(),

@@ -370,10 +370,6 @@ impl Session for RecordedSession {
         self.session.stopper()
     }
 
-    fn grown_bytes(&self) -> u64 {
-        self.session.grown_bytes()
-    }
-
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
         self.slot.set_running(true);
         let ran = self.session.run(inputs, wanted);

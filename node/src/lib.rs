@@ -132,7 +132,8 @@ pub use lineside_node_repository::{
     load_check::LoadCheck, received_path, received_steps,
 };
 pub use lineside_node_runtime::{
-    backend::ExecutionOverride, library as runtime, threads::yield_to_the_network,
+    backend::ExecutionOverride, library as runtime, memory::total_bytes as total_memory,
+    threads::yield_to_the_network,
 };
 pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_settings};
 pub use loader::{Capabilities, is_by_order};

@@ -27,6 +27,7 @@ use lineside_node_repository::{
     ClusterModels, Files, Scan, Stamps, VERSIONS_MAX, VersionId, gguf, load_check::LoadCheck,
 };
 use lineside_node_runtime::backend::guarded;
+use lineside_node_runtime::run_budget::RunBudget;
 use lineside_wire::{ModelName, ModelParams, ModelState, ModelVersion, NodeId};
 use tokio::{sync::oneshot, time::Instant};
 use tracing::{debug, error, info, warn};
@@ -85,6 +86,7 @@ pub(crate) struct LoaderContext {
     pub(crate) loaded_models: Arc<LoadedModels>,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) cores: Arc<Cores>,
+    pub(crate) run_budget: Arc<RunBudget>,
     pub(crate) queue: Arc<Queue>,
     pub(crate) queue_max: NonZeroUsize,
     pub(crate) commands: Receiver<Command>,

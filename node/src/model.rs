@@ -11,6 +11,7 @@ use crossbeam_channel::TrySendError;
 use lineside_node_generation::Generator;
 use lineside_node_repository::{Signature, VersionId, settings::Settings};
 use lineside_node_runtime::backend::{Options, STACK_BYTES, Session, providers::shares_cores};
+use lineside_node_runtime::run_budget::RunBudget;
 use lineside_node_tasks::Tasks;
 use lineside_wire::{EngineInfo, ExecutionInfo, NodeId, fingerprint};
 
@@ -74,6 +75,7 @@ pub(crate) struct WorkerContext {
     pub(crate) queue_max: usize,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) cores: Arc<Cores>,
+    pub(crate) run_budget: Arc<RunBudget>,
     /// Held by every worker, so that the node's shutdown waits for them.
     pub(crate) alive: ThreadGuard,
     /// Opens the model again after a panic.
@@ -108,8 +110,13 @@ impl Model {
         let compute = (ready.info.threads, shares_cores(&ready.info.provider, &ready.settings.execution));
         let execution = ExecutionInfo::of(&ready.info);
         let cores = Arc::clone(&context.cores);
-        let instances =
-            Arc::new(Instances::new(ready.sessions, ready.elasticity, compute, cores, &context.counters));
+        let instances = Arc::new(Instances::new(
+            ready.sessions,
+            ready.elasticity,
+            compute,
+            cores,
+            Arc::clone(&context.run_budget),
+        ));
         for (number, slot) in own_slots.into_iter().enumerate() {
             let resources = WorkerResources {
                 id: id.clone(),
@@ -217,6 +224,11 @@ impl Model {
         Ok(())
     }
 
+    /// Counts the queued calls that would run before a new one with this priority and deadline.
+    pub(crate) fn count_ahead(&self, priority: u8, deadline: tokio::time::Instant) -> usize {
+        self.scheduler.upgrade().map_or(0, |scheduler| scheduler.count_ahead(priority, deadline))
+    }
+
     /// Returns a handle to wait for the workers to exit after this version is dropped.
     pub(crate) fn ended(&self) -> ThreadsEnded {
         self.ended.clone()
@@ -225,7 +237,8 @@ impl Model {
 
 fn model_queue(ready: &ReadyVersion, queue_max: usize) -> ModelQueue {
     let own = ready.settings.queue.max.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
-    let queue = ModelQueue::new(ready.sessions.len(), own.unwrap_or(queue_max), ready.rules.clone());
+    let queue =
+        ModelQueue::new(ready.sessions.len(), own.unwrap_or(queue_max).min(queue_max), ready.rules.clone());
     // Until the first call, the run time measured at load is the best estimate.
     ready.run_time.into_iter().for_each(|took| queue.record_run(took));
     queue

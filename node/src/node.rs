@@ -21,6 +21,7 @@ use lineside_node_repository::{
 };
 use lineside_node_runtime::{
     backend::{Backend, ExecutionOverride, LibraryError, OnnxRuntime, Overriding},
+    run_budget::RunBudget,
     threads::{cores, physical_cores, yield_to_the_network},
     validation::ValidationConfig,
 };
@@ -118,6 +119,7 @@ pub enum NodeError {
 #[derive(Clone)]
 pub struct Node {
     service: Arc<NodeService>,
+    run_budget: Arc<RunBudget>,
 }
 
 fn load_library(config: &NodeConfig) -> Result<OnnxRuntime, NodeError> {
@@ -189,6 +191,7 @@ impl Node {
         let texts = RunningGenerations::default();
         let cores = sessions.min(cores().max(engine.physical_cores()));
         let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
+        let run_budget = RunBudget::new(None);
         let loader = Loader::new(LoaderContext {
             node: id,
             opener: ModelOpener {
@@ -204,6 +207,7 @@ impl Node {
             loaded_models: Arc::clone(&loaded_models),
             canceller: Arc::clone(&canceller),
             cores: Arc::new(Cores::new(cores, texts.clone())),
+            run_budget: Arc::clone(&run_budget),
             queue: Arc::clone(&queue),
             queue_max,
             commands: command_receiver,
@@ -246,7 +250,12 @@ impl Node {
         if let Some(pending_loads) = &node_state.pending_loads {
             pending_loads.attach(Arc::downgrade(&node_state));
         }
-        Ok(Self { service: Arc::new(NodeService { node_state, _end: NodeThreads(ended) }) })
+        Ok(Self { service: Arc::new(NodeService { node_state, _end: NodeThreads(ended) }), run_budget })
+    }
+
+    /// Sets the memory that all runs may take together, in bytes. By default it follows the machine's or its cgroup's.
+    pub fn set_run_memory_max(&self, bytes: Option<u64>) {
+        self.run_budget.set_limit(bytes);
     }
 
     /// Returns the service that handles calls from peers.

@@ -1,8 +1,8 @@
 //! Admission control: the node's bounded queue.
 //!
 //! This module only counts calls; the [`batcher`](crate::batcher) stores and orders them. It never blocks and reads no
-//! clock. An admitted call holds a [`Permit`]. The node's adaptive [`limit`] bounds the queued calls of all models
-//! together, and each [`ModelQueue`] has a fixed limit too.
+//! clock. An admitted call holds a [`Permit`]. A fixed limit bounds the queued calls of all models together. Each
+//! [`ModelQueue`] has an adaptive [`limit`] too, so that a slow model's delays reject no call of a quick one.
 //!
 //! A *session* here is a loaded instance of a model, which runs one batch at a time. The node's *slots* are the number
 //! of runs that it executes in parallel, across all models. A *pipeline* is a model that calls other models, its
@@ -12,7 +12,7 @@
 //!   a session is idle ───────────────▸ runs
 //!   it would miss its deadline ──────▸ rejected
 //!   the queue has capacity ──────────▸ queued ──▸ runs
-//!   the queue is full ─┬─ a queued call has a lower priority, or its caller exceeds its fair share:
+//!   the queue is full ─┬─ a queued call has a lower priority, or its model or its caller has more queued:
 //!                      │  the newest such call is shed, and the new call is queued
 //!                      └─ otherwise ─▸ rejected
 //! ```
@@ -30,8 +30,8 @@
 //!   measures the queue delay directly instead of inferring it from latency. As in CoDel, the delay is compared with a
 //!   target, but the target is per call, the mean counts rather than the minimum, and a lower limit drops no call.
 //! - **Priority load shedding** displaces the newest queued call of the lowest priority.
-//! - **Longest queue drop** over hashed callers, as in stochastic fair queueing, shares a full queue fairly. Unlike
-//!   there, calls run by priority and deadline rather than round robin.
+//! - **Longest queue drop** over models and then hashed callers, as in stochastic fair queueing, shares a full queue
+//!   fairly. Unlike there, calls run by priority and deadline rather than round robin.
 
 mod callers;
 mod limit;
@@ -45,8 +45,8 @@ mod tests;
 
 use std::{
     sync::{
-        Arc, Mutex, TryLockError,
-        atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize, Ordering},
+        Arc,
+        atomic::{AtomicIsize, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -54,12 +54,8 @@ use std::{
 use lineside_wire::LoadReport;
 use tokio::{sync::Notify, time::Instant};
 
+use self::permit::State;
 pub(crate) use self::{callers::Caller, model_queue::ModelQueue, permit::Permit, shedding::ShedFilter};
-use self::{
-    callers::Callers,
-    limit::{AdaptiveLimit, DelaySample, Pressure},
-    permit::State,
-};
 
 /// Inverse weight of one call in the EWMA of the time per call.
 const EWMA_DIVISOR: u64 = 16;
@@ -85,18 +81,12 @@ pub(crate) struct Queue {
     max: usize,
     /// Number of runs that the node executes in parallel.
     slots: usize,
-    /// Adjusts [`Self::limit`]; `None` if the limit is fixed.
-    adaptive: Option<Mutex<AdaptiveLimit>>,
-    /// Current limit on queued calls while every slot is busy.
+    /// Whether the models' limits follow their queue delays.
+    is_adaptive: bool,
+    /// The limit on queued calls that the node reports: as it was for the model whose limit was updated last.
     limit: AtomicUsize,
-    /// Peak of `queued` since the last update of the limit.
-    queued_peak: AtomicUsize,
-    /// Whether the limit has rejected a call since its last update.
-    rejected: AtomicBool,
     /// EWMA of the time that a call occupies a slot, in nanoseconds; 0 before the first run.
     call_ns: AtomicU64,
-    /// The queued calls of each caller, for fair shedding.
-    callers: Callers,
     /// Notified when the last permit is dropped.
     idle: Notify,
 }
@@ -111,6 +101,8 @@ pub(crate) struct AdmissionRequest {
     /// The requested priority; 0 if unspecified.
     pub(crate) priority: u8,
     pub(crate) caller: Caller,
+    /// The queued calls that run before it, if they were counted. By default, all of its priority and higher ones.
+    pub(crate) ahead: Option<usize>,
 }
 
 /// Why a call was not admitted, with its expected wait.
@@ -144,7 +136,7 @@ impl Rejection {
 }
 
 impl Queue {
-    /// Creates a queue of up to `max` calls. If `adaptive`, the limit follows the measured queue delay.
+    /// Creates a queue of up to `max` calls. If `adaptive`, each model's limit follows its queue delay.
     pub(crate) fn new(slots: usize, max: usize, adaptive: bool) -> Self {
         Self {
             queued: AtomicUsize::new(0),
@@ -153,22 +145,43 @@ impl Queue {
             responding: AtomicUsize::new(0),
             max,
             slots,
-            adaptive: adaptive.then(|| Mutex::new(AdaptiveLimit::new(max))),
+            is_adaptive: adaptive,
             limit: AtomicUsize::new(max),
-            queued_peak: AtomicUsize::new(0),
-            rejected: AtomicBool::new(false),
             call_ns: AtomicU64::new(0),
-            callers: Callers::new(),
             idle: Notify::new(),
         }
     }
 
     /// Admits a call to `model_queue`, or rejects it. If a queue is full, the service may shed another call with
-    /// [`Self::shed_filters`] and try again.
+    /// a [`ShedFilter`] and try again.
     pub(crate) fn admit(
         self: &Arc<Self>,
         model_queue: &Arc<ModelQueue>,
         request: AdmissionRequest,
+        now: Instant,
+    ) -> Result<Permit, Rejection> {
+        // Idle slots add capacity: calls can queue for a model's only session while other slots are free.
+        let free = self.slots.saturating_sub(self.running.load(Ordering::Acquire));
+        self.admit_beyond_limit(model_queue, request, free, now)
+    }
+
+    /// Admits a call for which another was shed. The adaptive limit does not apply, since it may have fallen below the
+    /// queue's length.
+    pub(crate) fn admit_in_place(
+        self: &Arc<Self>,
+        model_queue: &Arc<ModelQueue>,
+        request: AdmissionRequest,
+        now: Instant,
+    ) -> Result<Permit, Rejection> {
+        self.admit_beyond_limit(model_queue, request, usize::MAX, now)
+    }
+
+    /// Admits a call if its model's queue stays within `excess` calls of the adaptive limit.
+    fn admit_beyond_limit(
+        self: &Arc<Self>,
+        model_queue: &Arc<ModelQueue>,
+        request: AdmissionRequest,
+        excess: usize,
         now: Instant,
     ) -> Result<Permit, Rejection> {
         let level = model_queue.level(request.priority);
@@ -198,28 +211,28 @@ impl Queue {
             model_queue.reserved.fetch_add(1, Ordering::AcqRel);
             return Ok(permit(State::Reserved));
         }
-        let wait = model_queue.expected_wait(level);
-        let times_out = request.queue_timeout.is_some_and(|timeout| timeout < wait);
-        if times_out || request.remaining < wait.saturating_add(run_time) {
-            return Err(Rejection::TooLate { wait });
-        }
+        let wait = model_queue.check_in_time(request)?;
         // Increment before checking each limit, so that two concurrent calls cannot both take the last place.
         model_queue.queued[level].fetch_add(1, Ordering::AcqRel);
         let roll_back = |rejection| {
             model_queue.queued[level].fetch_sub(1, Ordering::AcqRel);
             Err(rejection)
         };
-        if model_queue.max < model_queue.queued_total() {
-            return roll_back(Rejection::ModelFull { wait });
+        let model_queued = model_queue.queued_total();
+        if !model_queue.try_grow_to(model_queued, excess) {
+            // A model that has the node's whole queue to itself is rejected by the node's limit.
+            let is_node_full = self.max < model_queued;
+            return roll_back(if is_node_full {
+                Rejection::Full { wait }
+            } else {
+                Rejection::ModelFull { wait }
+            });
         }
-        let queued_before = self.queued.fetch_add(1, Ordering::AcqRel);
-        if self.capacity() <= queued_before {
+        if self.max <= self.queued.fetch_add(1, Ordering::AcqRel) {
             self.queued.fetch_sub(1, Ordering::AcqRel);
-            self.rejected.store(true, Ordering::Relaxed);
             return roll_back(Rejection::Full { wait });
         }
-        self.queued_peak.fetch_max(queued_before + 1, Ordering::Relaxed);
-        self.callers.increment(caller);
+        model_queue.callers.increment(caller);
         Ok(permit(State::Queued))
     }
 
@@ -253,7 +266,7 @@ impl Queue {
         } else {
             model_queue.queued[level].fetch_add(1, Ordering::AcqRel);
             model_queue.line_queued.fetch_add(usize::from(is_line), Ordering::AcqRel);
-            self.callers.increment(caller);
+            model_queue.callers.increment(caller);
             State::Queued
         };
         self.counter(state).fetch_add(1, Ordering::AcqRel);
@@ -323,30 +336,13 @@ impl Queue {
         }
     }
 
-    /// Returns how many calls may be queued now.
-    fn capacity(&self) -> usize {
-        // Idle slots add capacity: calls can queue for a model's only session while other slots are free.
-        let free = self.slots.saturating_sub(self.running.load(Ordering::Acquire));
-        self.limit.load(Ordering::Relaxed).saturating_add(free).min(self.max)
-    }
-
-    /// Feeds a queue delay to the adaptive limit.
-    fn record_delay(&self, sample: DelaySample) {
-        let Some(limit) = &self.adaptive else { return };
-        let mut limit = match limit.try_lock() {
-            Ok(limit) => limit,
-            Err(TryLockError::Poisoned(limit)) => limit.into_inner(),
-            // Another worker is recording. The mean tolerates a lost sample.
-            Err(TryLockError::WouldBlock) => return,
-        };
-        if limit.record(sample) {
-            let queued = self.queued.load(Ordering::Acquire);
-            let pressure = Pressure {
-                queued_peak: self.queued_peak.swap(queued, Ordering::Relaxed),
-                rejected: self.rejected.swap(false, Ordering::Relaxed),
-            };
-            limit.update(pressure, sample.admitted_at + sample.delay);
-            self.limit.store(limit.get(), Ordering::Relaxed);
+    /// Feeds a queue delay to its model's adaptive limit.
+    fn record_delay(&self, model_queue: &ModelQueue, sample: limit::DelaySample) {
+        if self.is_adaptive
+            && let Some(limit) = model_queue.record_delay(sample)
+        {
+            let of_others = self.queued.load(Ordering::Acquire).saturating_sub(model_queue.queued_total());
+            self.limit.store(limit.saturating_add(of_others).min(self.max), Ordering::Relaxed);
         }
     }
 

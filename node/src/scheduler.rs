@@ -111,10 +111,7 @@ impl<J> Scheduler<J> {
 
     /// Queues a request directly in the batcher. The channel's capacity is reserved for calls within the node's limit.
     pub(crate) fn push(&self, waiting: WaitingRequest<J>) {
-        let mut batcher = lock(&self.batcher);
-        self.fill(&mut batcher);
-        batcher.push(waiting);
-        drop(batcher);
+        self.filled().push(waiting);
         self.idle.wake_one();
     }
 
@@ -140,12 +137,19 @@ impl<J> Scheduler<J> {
         SweepResult { removed, next: batcher.next_deadline().map(Instant::from_std), again: false }
     }
 
-    /// Removes the request to shed, by `rank`, without blocking. Returns `None` if there is none or the lock is held.
-    fn shed_by(&self, rank: impl Fn(&J, &RequestMeta) -> Option<usize>) -> Option<WaitingRequest<J>> {
-        self.try_fill()?.shed_by(rank)
+    /// Counts the requests that would run before a new one with this priority and deadline.
+    pub(crate) fn count_ahead(&self, priority: u8, deadline: Instant) -> usize {
+        self.filled().count_ahead(priority, deadline.into_std())
     }
 
-    /// Locks the batcher and drains the channel into it. Returns `None` if another thread holds the lock.
+    /// Locks the batcher and drains the channel into it. The lock is held for microseconds.
+    fn filled(&self) -> MutexGuard<'_, Batcher<J>> {
+        let mut batcher = lock(&self.batcher);
+        self.fill(&mut batcher);
+        batcher
+    }
+
+    /// Like [`Self::filled`], but returns `None` if another thread holds the lock.
     fn try_fill(&self) -> Option<MutexGuard<'_, Batcher<J>>> {
         let mut batcher = match self.batcher.try_lock() {
             Ok(batcher) => batcher,
@@ -205,7 +209,8 @@ impl Scheduler {
 
     /// Removes the request that is shed first among those that `filter` matches.
     pub(crate) fn shed(&self, filter: &ShedFilter) -> Option<WaitingRequest<QueuedRequest>> {
-        self.shed_by(|job, _| job.permit.shed_rank(filter))
+        // Giving up on a held lock would reject a neighbour's call whenever the flood's sessions take their next one.
+        self.filled().shed_by(|job, _| job.permit.shed_rank(filter))
     }
 }
 

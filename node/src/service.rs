@@ -22,8 +22,8 @@ use lineside_node_tasks::Request;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
     ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Parameter, PayloadBuilder,
-    RunReport, StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, line::LineParams,
-    method, shorten_models, split_pieces, timing,
+    RunReport, StatisticsParams, StatisticsResult, Tensor, client_share::ClientParams, decode_part,
+    join_tensors, line::LineParams, method, shorten_models, split_pieces, timing,
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -37,7 +37,7 @@ use crate::{
     loader::Command,
     model::Model,
     pending_loads::PendingLoads,
-    queue::{AdmissionRequest, Caller, Permit, Queue, Rejection},
+    queue::{AdmissionRequest, Caller, Permit, Queue, Rejection, ShedFilter},
     reply::Reply,
     request::{CALL_TIME_MAX, PipelineParams, QueuedRequest, rows, shape},
     rollout::Rollouts,
@@ -266,12 +266,18 @@ impl NodeState {
         if call.context.is_line() && !(call.peer.role.is_member() && LineParams::is_in(&call.params)) {
             call.context.affinity = None;
         }
-        let params = match self.check_accepting().and_then(|()| decode_part(&call.params)) {
-            Ok(params) => params,
+        let (params, client) = match self.check_accepting().and_then(|()| decode_part(&call.params)) {
+            Ok(params) => ClientParams::into_parts(params),
             Err(fault) => return self.reject(call.reply, &fault),
         };
+        // A program could otherwise claim a share for each of its calls.
+        let client = if call.peer.role.is_member() { client } else { 0 };
         match self.find(&params) {
-            Ok(model) => self.infer_by_rollout(&model, params, call.into()),
+            Ok(model) => {
+                let mut call = ModelCall::from(call);
+                call.caller = call.caller.on_behalf_of(client);
+                self.infer_by_rollout(&model, params, call);
+            }
             Err(fault) => self.park_or_reject(call, &params, &fault),
         }
     }
@@ -380,7 +386,7 @@ impl NodeState {
             return Err(Fault::new(FaultCode::DeadlineExceeded, text));
         }
         let queue_timeout = queued_until.map(|late| late.saturating_duration_since(now));
-        let admission = AdmissionRequest { remaining, queue_timeout, priority, caller };
+        let admission = AdmissionRequest { remaining, queue_timeout, priority, caller, ahead: None };
         if is_line {
             let permit = self.queue.admit_line(&model.queue, admission, now);
             return permit.map_err(|rejection| busy(&model.id.name, rejection, admission));
@@ -390,27 +396,31 @@ impl NodeState {
             0 => Err(rejection),
             _ => admit(),
         });
-        let permit = permit.or_else(|rejection| {
-            if self.try_shed(model, rejection, admission, now) { admit() } else { Err(rejection) }
-        });
+        let permit = permit.or_else(|rejection| self.admit_by_shedding(model, rejection, admission, now));
         permit.map_err(|rejection| busy(&model.id.name, rejection, admission))
     }
 
-    /// Sheds a queued call in favour of a rejected one that takes precedence. Returns whether a call was shed.
-    fn try_shed(
+    /// Admits a rejected call in the place of a queued one over which it takes precedence, if there is one.
+    fn admit_by_shedding(
         &self,
         model: &Model,
         rejection: Rejection,
-        admission: AdmissionRequest,
+        mut admission: AdmissionRequest,
         now: Instant,
-    ) -> bool {
-        let full = match rejection {
-            Rejection::Full { .. } => true,
-            Rejection::ModelFull { .. } => false,
-            // The calls ahead take precedence, so none is shed.
-            Rejection::TooLate { .. } => return false,
-        };
-        self.queue.shed_filters(&model.queue, admission, full).any(|filter| self.canceller.shed(&filter, now))
+    ) -> Result<Permit, Rejection> {
+        if let Rejection::TooLate { .. } = rejection {
+            model.queue.heavier_share(admission).ok_or(rejection)?;
+            // The estimate has counted a flood's calls with later deadlines, and the one that would be shed.
+            let time = admission.queue_timeout.unwrap_or(admission.remaining).min(admission.remaining);
+            admission.ahead = Some(model.count_ahead(admission.priority, now + time).saturating_sub(1));
+            model.queue.check_in_time(admission)?;
+        }
+        if !ShedFilter::all(&model.queue, admission, rejection)
+            .any(|filter| self.canceller.shed(&filter, now))
+        {
+            return Err(rejection);
+        }
+        self.queue.admit_in_place(&model.queue, admission, now)
     }
 
     /// Removes abandoned calls, so that they do not block admission until the canceller reaches them.

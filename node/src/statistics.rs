@@ -96,7 +96,6 @@ pub(crate) struct Counters {
     shed: [AtomicU64; LEVELS],
     stopped: AtomicU64,
     memory_bytes: AtomicU64,
-    grown_bytes: AtomicU64,
     sizes: [Size; SIZES_MAX],
 }
 
@@ -178,19 +177,6 @@ impl Counters {
     /// Sets the version's memory usage at load.
     pub(crate) fn set_memory(&self, memory_bytes: u64) {
         self.memory_bytes.store(memory_bytes, Relaxed);
-        self.grown_bytes.store(0, Relaxed);
-    }
-
-    /// Records that a session's extra memory for larger inputs changed from `before` to `now` bytes.
-    pub(crate) fn grew(&self, before: u64, now: u64) {
-        let changed = |grown: u64| Some(grown.saturating_add(now).saturating_sub(before));
-        // Cannot fail: the closure always returns `Some`.
-        let _ = self.grown_bytes.fetch_update(Relaxed, Relaxed, changed);
-    }
-
-    /// Returns the sessions' memory growth since [`Self::set_memory`].
-    pub(crate) fn grown_bytes(&self) -> u64 {
-        self.grown_bytes.load(Relaxed)
     }
 
     /// Records runs of the model. [`Self::record_success`] and [`Self::failed`] already do so for their own runs.
@@ -257,7 +243,7 @@ impl Counters {
             rejected: self.rejected.load(Relaxed),
             shed: shed(&self.shed),
             stopped: self.stopped.load(Relaxed),
-            memory_bytes: self.memory_bytes.load(Relaxed).saturating_add(self.grown_bytes()),
+            memory_bytes: self.memory_bytes.load(Relaxed),
         }
     }
 }
@@ -366,9 +352,7 @@ mod tests {
         counters.rejected();
         counters.shed(1, ns(0));
         counters.stopped();
-        counters.set_memory(90);
-        counters.grew(0, 20);
-        counters.grew(20, 9);
+        counters.set_memory(99);
         counters.looked_up(true, ns(2));
         counters.succeeded_at_once(ns(9), 77);
         counters.looked_up(false, ns(3));

@@ -12,10 +12,7 @@ mod work;
 use std::sync::Arc;
 
 use lineside_node_repository::VersionId;
-use lineside_node_runtime::{
-    backend::{OpenError, Session, guarded},
-    threads::yield_to_the_network,
-};
+use lineside_node_runtime::backend::{OpenError, Session, guarded};
 use lineside_node_tasks::Tasks;
 use lineside_wire::{Fault, FaultCode, NodeId};
 use tokio::time::Instant;
@@ -26,7 +23,7 @@ use crate::{
     batcher::WaitingRequest,
     cache::ResponseCache,
     cancellation::{Canceller, Slot},
-    elastic::{Instances, LockedSession},
+    elastic::Instances,
     queue::{ModelQueue, Permit},
     request::QueuedRequest,
     scheduler::Scheduler,
@@ -67,30 +64,31 @@ pub(crate) struct WorkerResources {
 impl Worker {
     /// Serves until the version is dropped and its queue is drained, or the session is permanently lost.
     pub(crate) fn run(self) {
-        yield_to_the_network();
+        self.resources.instances.contention().serve(move || self.serve_next());
+    }
 
-        while let Some(batch) = self.resources.scheduler.next() {
-            // A request of a sequence runs alone.
-            let sequence = batch.first().and_then(|first| first.meta.sequence.clone());
-            let (mut own, is_broken) = match self.resources.instances.of_worker(self.number).claim() {
-                Ok(own) => (own, false),
-                Err(broken) => (broken, true),
-            };
-            // Even after a panic, the sequence must advance and a lost session must be reported.
-            let served = guarded(|| self.serve(&mut own, is_broken, batch))
-                .unwrap_or_else(|panic| self.renew(&mut own, &panic));
-            if let Some(sequence) = sequence {
-                self.resources.scheduler.advance_sequence(&sequence);
-            }
-            own.count_memory();
-            if let Err(reason) = served {
-                let VersionId { name, version } = &self.resources.id;
-                warn!(model = %name, %version, reason, "a session is lost");
-                return (self.lost)(&format!(
-                    "a session panicked and could not be opened again: {reason}; load the model again"
-                ));
-            }
+    /// Waits for a batch and serves it. Returns whether more may follow.
+    fn serve_next(&self) -> bool {
+        let Some(batch) = self.resources.scheduler.next() else { return false };
+        // A request of a sequence runs alone.
+        let sequence = batch.first().and_then(|first| first.meta.sequence.clone());
+        let (mut own, is_broken) = match self.resources.instances.of_worker(self.number).claim() {
+            Ok(own) => (own, false),
+            Err(broken) => (broken, true),
+        };
+        // Even after a panic, the sequence must advance and a lost session must be reported.
+        let served = guarded(|| self.serve(&mut own, is_broken, batch))
+            .unwrap_or_else(|panic| self.renew(&mut own, &panic));
+        if let Some(sequence) = sequence {
+            self.resources.scheduler.advance_sequence(&sequence);
         }
+        let Err(reason) = served else { return true };
+        let VersionId { name, version } = &self.resources.id;
+        warn!(model = %name, %version, reason, "a session is lost");
+        (self.lost)(&format!(
+            "a session panicked and could not be opened again: {reason}; load the model again"
+        ));
+        false
     }
 
     /// Runs a batch and responds to its calls.
@@ -99,7 +97,7 @@ impl Worker {
     /// Returns the reason if the session is lost. Every call has had a response.
     fn serve(
         &self,
-        own: &mut LockedSession,
+        own: &mut Box<dyn Session>,
         is_broken: bool,
         batch: Vec<WaitingRequest<QueuedRequest>>,
     ) -> Result<(), String> {
@@ -111,7 +109,7 @@ impl Worker {
             return Err(reason);
         }
         if jobs.len() > 1 {
-            match work.run_batch(own.session.as_mut(), jobs) {
+            match work.run_batch(own.as_mut(), jobs) {
                 BatchOutcome::Completed => return Ok(()),
                 BatchOutcome::Panicked(panic) => return self.renew(own, &panic),
                 BatchOutcome::RunSingly(apart) => jobs = apart,
@@ -122,8 +120,8 @@ impl Worker {
             let work = Work { resources: &self.resources, taken };
             Permit::start_batch([&mut job.permit], taken);
             let ran = match job.warm_up.take() {
-                Some(warm_up) => work.run_probe(own.session.as_mut(), job, &warm_up),
-                None => work.run_single(own.session.as_mut(), job),
+                Some(warm_up) => work.run_probe(own.as_mut(), job, &warm_up),
+                None => work.run_single(own.as_mut(), job),
             };
             let Err(panic) = ran else { continue };
             if let Err(reason) = self.renew(own, &panic) {
@@ -143,12 +141,12 @@ impl Worker {
     }
 
     /// Replaces a session that panicked, since its state cannot be trusted.
-    fn renew(&self, own: &mut LockedSession, panic: &str) -> Result<(), String> {
+    fn renew(&self, own: &mut Box<dyn Session>, panic: &str) -> Result<(), String> {
         let VersionId { name, version } = &self.resources.id;
         error!(model = %name, %version, panic, "the backend panicked");
         let opened = guarded(|| (self.reopen)())?;
-        let old = std::mem::replace(&mut own.session, opened.map_err(|error| error.to_string())?);
-        self.resources.slot.renew(own.session.stopper());
+        let old = std::mem::replace(own, opened.map_err(|error| error.to_string())?);
+        self.resources.slot.renew(own.stopper());
         guarded(|| drop(old))
     }
 }

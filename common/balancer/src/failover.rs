@@ -13,6 +13,7 @@
 //! | A second peer's process died | Maybe | Fail as not retryable: the request may be the cause |
 //! | The peer stalled | Maybe | Start a concurrent attempt; the first response wins |
 //! | The model failed | Yes | Retry once on another peer, to distinguish bad input from a bad peer |
+//! | Too large for the node's memory | – | Reroute at once to an untried peer, which may have more |
 //! | Invalid request | – | Fail: every peer would reject it |
 //! | Deadline exceeded | – | Fail |
 //!
@@ -105,6 +106,8 @@ pub(crate) struct History {
     retry_after: Option<Duration>,
     /// The last rejection by a node's link. It says more than that the node is busy.
     link_full: Option<Box<CallError>>,
+    /// The error of the last node that had too little memory for the input.
+    too_large: Option<Box<CallError>>,
     /// Attempts at peers without the model.
     not_found: usize,
     /// Why peers were unavailable, for at most [`REASONS_MAX`] of them.
@@ -132,6 +135,7 @@ impl History {
             busy: 0,
             retry_after: None,
             link_full: None,
+            too_large: None,
             not_found: 0,
             reasons: Vec::new(),
             reasons_omitted: 0,
@@ -229,6 +233,10 @@ impl History {
             AttemptFailure::NoState if self.has_session => {
                 self.no_state = Some(call_error(failure, self.attempts));
             }
+            // The state of a session is on one node.
+            AttemptFailure::TooLargeForNode if !self.has_session => {
+                self.too_large = Some(Box::new(call_error(failure, self.attempts)));
+            }
             AttemptFailure::Leaving | AttemptFailure::NotReady | AttemptFailure::NothingSent => {
                 if self.reasons.len() < REASONS_MAX {
                     self.reasons.push(failure.to_string());
@@ -248,7 +256,10 @@ impl History {
                 self.broken = Some(call_error(failure, self.attempts));
                 return Next::Wait;
             }
-            AttemptFailure::NoState | AttemptFailure::LostByGateway | AttemptFailure::Permanent => {
+            AttemptFailure::NoState
+            | AttemptFailure::TooLargeForNode
+            | AttemptFailure::LostByGateway
+            | AttemptFailure::Permanent => {
                 let error = call_error(failure, self.attempts);
                 return Next::GiveUp(self.final_error(error));
             }
@@ -340,6 +351,10 @@ impl History {
         if self.busy > 0 {
             let retry_after = self.retry_after.unwrap_or(RETRY_AFTER);
             return CallError::AllBusy { model, nodes: self.busy, retry_after };
+        }
+        // After the busy peers, since one of them may have the memory.
+        if let Some(error) = self.too_large.take() {
+            return with_attempts(*error, self.attempts);
         }
         if !self.reasons.is_empty() {
             let more = if self.reasons_omitted == 0 {

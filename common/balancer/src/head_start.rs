@@ -7,7 +7,10 @@ use std::{fmt, ops::Range};
 
 use bytes::Bytes;
 use lineside_mesh::{Mesh, Outbound, PartialCall};
-use lineside_wire::{CallContext, InferParams, NodeId, line::LineParams, method, timing::PredictedTime};
+use lineside_wire::{
+    CallContext, InferParams, NodeId, client_share::ClientParams, line::LineParams, method,
+    timing::PredictedTime,
+};
 use tokio::time::Instant;
 
 use crate::{balancer::Booking, call::InferCall};
@@ -15,6 +18,7 @@ use crate::{balancer::Booking, call::InferCall};
 /// The peer that was picked for a predicted call, and the bytes that it has got.
 pub struct HeadStart {
     predicted: InferCall,
+    client: u16,
     pub(crate) node: NodeId,
     pub(crate) runner_up: Option<PredictedTime>,
     /// `None` for the node in this process, which needs no head start.
@@ -25,9 +29,10 @@ pub struct HeadStart {
 }
 
 impl HeadStart {
-    pub(crate) const fn new(predicted: InferCall, booking: Booking, mesh: Option<Mesh>) -> Self {
+    pub(crate) const fn new(predicted: InferCall, client: u16, booking: Booking, mesh: Option<Mesh>) -> Self {
         Self {
             predicted,
+            client,
             node: booking.to.node,
             runner_up: booking.runner_up,
             mesh,
@@ -51,6 +56,7 @@ impl HeadStart {
                 mesh.call_partial(to, Outbound { method, context, params: LineParams::new(params), payload })
                     .await
             } else {
+                let params = ClientParams::new(params, self.client);
                 mesh.call_partial(to, Outbound { method, context, params, payload }).await
             };
         }

@@ -141,7 +141,7 @@ impl Pool<Mesh> {
         })?;
         let booking = self.balancer.book(&lease)?;
         let is_remote = self.own_node.as_ref().is_none_or(|own| own.node() != booking.to.node);
-        Some(HeadStart::new(predicted, booking, is_remote.then(|| self.transport.clone())))
+        Some(HeadStart::new(predicted, transit.client(), booking, is_remote.then(|| self.transport.clone())))
     }
 }
 

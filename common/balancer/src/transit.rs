@@ -45,7 +45,7 @@ pub struct Predictions {
 }
 
 impl Transit {
-    /// Creates the record of one request. Each `caller` gets an equal share of a busy link.
+    /// Creates the record of one request. Each `caller` gets an equal share of a busy link, and of a full node.
     #[inline]
     #[must_use]
     pub const fn new(caller: u64) -> Self {
@@ -60,6 +60,13 @@ impl Transit {
             failures: Mutex::new(Vec::new()),
             has_failures: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the hash by which nodes know the caller.
+    #[inline]
+    pub(crate) const fn client(&self) -> u16 {
+        // Fibonacci hashing: the addresses of a LAN differ in few bits.
+        (self.caller.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
     }
 
     pub(crate) fn set_predictions(&self, predictions: Predictions) {

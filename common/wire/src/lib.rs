@@ -15,6 +15,7 @@ mod activity;
 mod address;
 mod calls;
 pub mod chunks;
+pub mod client_share;
 mod clock;
 mod copies;
 mod decoders;

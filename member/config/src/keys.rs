@@ -106,6 +106,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(86_400);
 /// Times between two backups, which are counted in seconds.
 const BACKUP_INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
 
+/// The smallest budget for runs. Below, ordinary image models would not run.
+const RUN_MEMORY_MIN: u64 = 64 << 20;
+
 /// What is shown of a secret. No setting takes it.
 const HIDDEN: &str = "(hidden)";
 
@@ -260,7 +263,7 @@ adds latency and holds more tensors in memory."
     "Scales the capacity that gateways assume for this node, in percent. For its effect on the node's
 share of requests, see docs/operations/load-balancing.md#weights."
     node.adaptive: "true or false";
-    "Adapt the queue length to measured waiting times. See docs/operations/overload.md#node-queues."
+    "Adapt each model's queue length to its waiting times. See docs/operations/overload.md#node-queues."
     node.onnxruntime: "the path of an ONNX Runtime library, or \"auto\"";
     "Path of the ONNX Runtime library. \"auto\" searches for it. Flag: `--onnxruntime`. See
 docs/operations/onnx-runtime.md#search-order."
@@ -280,6 +283,10 @@ request. See docs/guides/model-loading.md."
         if |size: &Size| size.0 == 0 || size.0 >= MEMORY_MIN;
     "With `on_demand`, the memory budget for models. Beyond it, the least recently used idle ones are
 unloaded."
+    node.run_memory_max in run_memory_max: live "a size from 64MiB, for example \"8GiB\", or \"auto\"",
+        if |size: &Option<Size>| size.is_none_or(|size| size.0 >= RUN_MEMORY_MIN);
+    "Memory for the tensors of all running requests. \"auto\" is half of the machine's or its cgroup's
+beyond 384 MiB. See docs/operations/memory.md."
     node.trial: "true or false";
     "Run each new model in a separate process first, so that a broken one cannot crash the node. See
 docs/internals/model-validation.md#validation-run."
@@ -360,7 +367,7 @@ nobody."
     "HTTP threads, each with its own connections to nodes. \"auto\" is one per core for `lineside gateway`
 and 1 for `lineside up`. Flag: `--shards`."
     gateway.body_bytes_max: "a size from 1KiB to 1GiB, for example \"64MiB\"" as InBytes, if |bytes| BODY_BYTES.contains(bytes);
-    "Largest request body. All bodies together use at most 1 GiB."
+    "Largest request body. For all bodies together, see docs/operations/memory.md."
     gateway.deadline: live "a duration from 1ms to 1h, for example \"10s\"", if |time| DEADLINES.contains(time);
     "Default request timeout, including queueing and failover. Keep it above the slowest model's p99.
 If set, it also limits a slow upload, and a request in chunks. See docs/operations/large-requests.md."
@@ -644,6 +651,7 @@ mod tests {
             ("node.poll_interval", "500ms"),
             ("node.load", "a model"),
             ("node.memory_max", "5B"),
+            ("node.run_memory_max", "1MiB"),
             ("node.trial_time_max", "0s"),
             ("node.trial_memory_max", "1MiB"),
             ("gateway.body_bytes_max", "2GiB"),

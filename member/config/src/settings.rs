@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 
 use lineside_gateway::access_log::Sink;
 
-use crate::{loaded::LoadedConfig, sections::Config};
+use crate::{loaded::LoadedConfig, sections::Config, units::Size};
 
 /// The settings of a member, with their origins.
 ///
@@ -17,6 +17,8 @@ pub struct Settings {
     pub base: LoadedConfig,
     /// `gateway.access_log`.
     pub access_log: AccessLog,
+    /// `node.run_memory_max`; `None` follows the memory of the machine or its cgroup.
+    pub run_memory_max: Option<Size>,
 }
 
 /// Where a gateway writes a line for each request.
@@ -46,7 +48,7 @@ impl Settings {
 impl From<LoadedConfig> for Settings {
     /// Gives all further settings their defaults.
     fn from(base: LoadedConfig) -> Self {
-        Self { base, access_log: AccessLog::default() }
+        Self { base, access_log: AccessLog::default(), run_memory_max: None }
     }
 }
 

@@ -6,6 +6,7 @@ use lineside_disk::FileWorker;
 use lineside_gateway::{LogControl, Services};
 use lineside_member_control::pushed_settings::{SettingsRpc, relay::Relay};
 use lineside_member_serving::gateway::{routing_policy::RoutingPolicy, settings};
+use lineside_node::Node;
 use tokio::sync::watch;
 
 use super::{running_member::RunningMember, systemd_notify::SystemdNotifier};
@@ -20,6 +21,8 @@ pub(crate) struct Reloader {
     pub(crate) settings: watch::Sender<Arc<Config>>,
     /// The gateway, if any, and whether this member also runs a node.
     pub(crate) gateway: Option<(Arc<Services>, bool)>,
+    /// The node, if this member runs models.
+    pub(crate) node: Option<Node>,
     /// The gateway's load balancing policy.
     pub(crate) policy: Arc<RoutingPolicy>,
     /// Notified when a reload finishes, which systemd waits for.
@@ -75,6 +78,9 @@ impl Reloader {
             if let Some(jobs) = services.jobs() {
                 jobs.reload(next.jobs.clone());
             }
+        }
+        if let Some(node) = &self.node {
+            node.set_run_memory_max(self.in_force.run_memory_max.map(|size| size.0));
         }
         self.policy.put_in_force(&next.gateway);
         if next.log.level != current.log.level
@@ -137,8 +143,17 @@ mod tests {
             let policy = RoutingPolicy::new(&settings.borrow().gateway);
             let systemd = Arc::default();
             tasks.spawn(
-                Reloader { config_source, in_force, settings, gateway: None, policy, systemd, log: None }
-                    .run(receiver),
+                Reloader {
+                    config_source,
+                    in_force,
+                    settings,
+                    gateway: None,
+                    node: None,
+                    policy,
+                    systemd,
+                    log: None,
+                }
+                .run(receiver),
             );
             Self { _home: home, file, settings: seen, reloads, _tasks: tasks }
         }

@@ -150,6 +150,9 @@ fn assemble(
         ca,
     };
     let Models { node, distribution, check } = startup.open_models(library, shares)?;
+    if let Some(node) = &node {
+        node.set_run_memory_max(settings.run_memory_max.map(|size| size.0));
+    }
     let (operators, orders) = OperatorRpc::new(options.drain.clone());
     let pushed = SettingsRpc::new(store, options.reload.clone(), options.drain.clone());
     let service = Arc::new(MemberService::new(
@@ -345,6 +348,7 @@ impl StartContext<'_> {
             in_force,
             config_source: self.options.config_source.clone(),
             gateway: running.services.clone().map(|services| (services, self.roles.node)),
+            node: running.node.clone(),
             policy: self.policy,
             systemd: Arc::clone(&self.options.systemd),
             log: self.options.log.clone(),

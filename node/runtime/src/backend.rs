@@ -6,14 +6,14 @@
 //!              computes
 //! ```
 //!
-//! Only this file's folder names `ort`, and only `strings` and `decoder/kv_cache` have `unsafe` code. Another backend
-//! stands beside [`OnnxRuntime`] by implementing [`Backend`].
+//! Only this file's folder names `ort`, and only `allocator`, `strings` and `decoder/kv_cache` have `unsafe` code.
+//! Another backend stands beside [`OnnxRuntime`] by implementing [`Backend`].
 //!
 //! A session is one thread's: ONNX Runtime's own `Run` is not to be called from two threads at once, and one session per
 //! core with one thread each gives more than one session with many threads. With one thread a session has no pool. Only
 //! a wide session, for a node that is otherwise idle, runs on one of the few in `pools`.
 
-mod arena;
+mod allocator;
 mod decoder;
 mod explain;
 mod inputs;
@@ -184,8 +184,7 @@ pub trait Session: Send {
     /// What stops a run of this session, from another thread.
     fn stopper(&self) -> Arc<dyn Stopper>;
 
-    /// Memory that it keeps beyond what its first run took: what larger inputs needed. Other sessions that grow or shrink at
-    /// the same time blur it.
+    /// Memory that it keeps beyond what its first run took. A node does not ask: its sessions keep none.
     fn grown_bytes(&self) -> u64 {
         0
     }
@@ -196,6 +195,16 @@ pub trait Session: Send {
     /// Runs the model once for each batch, perhaps side by side, and returns their outputs in order.
     fn run_each(&mut self, batches: &[Vec<Tensor>], wanted: &[usize]) -> Result<Vec<Vec<Tensor>>, RunError> {
         batches.iter().map(|inputs| self.run(inputs, wanted)).collect()
+    }
+
+    /// Calls `work`, which [charges](crate::run_budget::try_charge) memory as a run does, and returns whether it
+    /// succeeded. It is called again after a wait for memory.
+    ///
+    /// # Errors
+    /// A [shortage](crate::run_budget::Shortage) of memory.
+    fn within_budget(&self, work: &mut dyn FnMut() -> bool) -> Result<(), RunError> {
+        work();
+        Ok(())
     }
 
     /// The cores that the current request may use at this moment.

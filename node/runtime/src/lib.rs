@@ -9,8 +9,9 @@
 //! The crates above see the traits [`Backend`](backend::Backend), [`Session`](backend::Session) and
 //! [`Decoder`](backend::Decoder), and no type of ONNX Runtime.
 //!
-//! **Invariants:** only `backend` names `ort`. It has all the `unsafe` code of the workspace, in `strings` and
-//! `decoder/kv_cache`. The library is loaded at run time, once for a process. This crate knows no request, queue or task.
+//! **Invariants:** only `backend` names `ort`. It has all the `unsafe` code of the workspace, in `allocator`,
+//! `strings` and `decoder/kv_cache`. The library is loaded at run time, once for a process. This crate knows no request,
+//! queue or task.
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 
@@ -19,6 +20,8 @@ pub mod library;
 pub mod line;
 pub mod measure;
 pub mod memory;
+pub mod priority;
+pub mod run_budget;
 pub mod subprocess;
 pub mod thread_choice;
 pub mod threads;

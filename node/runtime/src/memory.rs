@@ -19,6 +19,12 @@ pub fn available_bytes() -> Option<u64> {
     Some(of_machine.min(of_cgroup.unwrap_or(u64::MAX)))
 }
 
+/// Bytes of the machine's memory, or of the cgroup's limit if that is lower. `None` where the system does not say.
+pub fn total_bytes() -> Option<u64> {
+    let of_machine = told("MemTotal:", &fs::read_to_string("/proc/meminfo").ok()?)?;
+    Some(lineside_disk::cgroup::memory().map_or(of_machine, |cgroup| cgroup.limit.min(of_machine)))
+}
+
 fn told(what: &str, status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(what))?;
     let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;

@@ -2,12 +2,15 @@
 
 use std::{
     num::NonZeroUsize,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
 use lineside_node_generation::RunningGenerations;
-use lineside_node_runtime::line::LineGate;
+use lineside_node_runtime::{line::LineGate, priority::Contention};
 
 /// The cores of a node. A request's own run waits only for an inspection, and only idle cores can be borrowed.
 #[derive(Debug)]
@@ -15,6 +18,7 @@ pub(crate) struct Cores {
     total: usize,
     busy: AtomicUsize,
     generations: RunningGenerations,
+    pub(super) contention: Arc<Contention>,
     /// A separate count of the same cores for inspections. It ignores other work, which yields to them.
     of_line: Option<Box<Self>>,
 }
@@ -28,10 +32,12 @@ pub(super) struct CorePermit<'a> {
 
 impl Cores {
     pub(crate) fn new(total: NonZeroUsize, generations: RunningGenerations) -> Self {
+        let contention = Contention::new();
         let new = |generations, of_line| Self {
             total: total.get(),
             busy: AtomicUsize::new(0),
             generations,
+            contention: Arc::clone(&contention),
             of_line,
         };
         new(generations, Some(Box::new(new(RunningGenerations::default(), None))))

@@ -5,10 +5,11 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use lineside_node_runtime::{backend::Session, line::LineGate, measure::RunTime};
+use lineside_node_runtime::{
+    backend::Session, line::LineGate, measure::RunTime, priority::Contention, run_budget::RunBudget,
+};
 
 use super::{Cores, run_times::RunTimes, split::Splitting};
-use crate::statistics::Counters;
 
 /// What a version may do with idle cores, as decided when it was loaded. By default it uses none.
 #[derive(Default)]
@@ -33,21 +34,17 @@ pub(crate) struct Instances {
     pub(super) threads: usize,
     pub(super) splitting: Splitting,
     pub(super) cores: Arc<Cores>,
+    pub(super) memory: Arc<RunBudget>,
     times: Mutex<RunTimes>,
 }
 
+type SessionGuard<'a> = MutexGuard<'a, Box<dyn Session>>;
+
 /// A session, for one thread at a time.
 pub(crate) struct Instance {
-    state: Mutex<LockedSession>,
+    state: Mutex<Box<dyn Session>>,
     /// Set while the owning worker waits for the session, so that a borrower starts no further shard.
     is_claimed: AtomicBool,
-}
-
-/// A session, and its memory growth as last recorded in the statistics.
-pub(crate) struct LockedSession {
-    pub(crate) session: Box<dyn Session>,
-    grown_bytes: u64,
-    counters: Arc<Counters>,
 }
 
 impl Instances {
@@ -56,13 +53,10 @@ impl Instances {
         elasticity: Elasticity,
         (threads, is_on_cpu): (u32, bool),
         cores: Arc<Cores>,
-        counters: &Arc<Counters>,
+        memory: Arc<RunBudget>,
     ) -> Self {
         let Elasticity { is_enabled, wide, shard_rows_min, measured } = elasticity;
-        let instance = |session| Instance {
-            state: Mutex::new(LockedSession { session, grown_bytes: 0, counters: Arc::clone(counters) }),
-            is_claimed: AtomicBool::new(false),
-        };
+        let instance = |session| Instance { state: Mutex::new(session), is_claimed: AtomicBool::new(false) };
         let mut times = RunTimes::default();
         measured.into_iter().for_each(|run| times.ran(run));
         Self {
@@ -73,6 +67,7 @@ impl Instances {
             threads: threads.max(1) as usize,
             splitting: Splitting::new(shard_rows_min),
             cores,
+            memory,
             times: Mutex::new(times),
         }
     }
@@ -84,6 +79,10 @@ impl Instances {
 
     pub(crate) fn line(&self) -> &LineGate {
         self.cores.line()
+    }
+
+    pub(crate) fn contention(&self) -> Arc<Contention> {
+        Arc::clone(&self.cores.contention)
     }
 
     /// Returns how many cores an inspection with this version reserves.
@@ -108,7 +107,7 @@ impl Instance {
     ///
     /// # Errors
     /// The backend panicked under a borrower: the session must be replaced.
-    pub(crate) fn claim(&self) -> Result<MutexGuard<'_, LockedSession>, MutexGuard<'_, LockedSession>> {
+    pub(crate) fn claim(&self) -> Result<SessionGuard<'_>, SessionGuard<'_>> {
         let locked = match self.state.try_lock() {
             Ok(locked) => Ok(locked),
             Err(TryLockError::Poisoned(poisoned)) => Err(poisoned),
@@ -126,7 +125,7 @@ impl Instance {
     }
 
     /// Locks the session for a borrower. Returns `None` if it is in use, claimed or poisoned by a panic.
-    pub(super) fn borrow(&self) -> Option<MutexGuard<'_, LockedSession>> {
+    pub(super) fn borrow(&self) -> Option<SessionGuard<'_>> {
         if self.is_claimed() { None } else { self.state.try_lock().ok() }
     }
 
@@ -136,15 +135,5 @@ impl Instance {
 
     pub(super) fn is_broken(&self) -> bool {
         self.state.is_poisoned()
-    }
-}
-
-impl LockedSession {
-    /// Records the session's memory growth in the statistics.
-    pub(crate) fn count_memory(&mut self) {
-        let before = std::mem::replace(&mut self.grown_bytes, self.session.grown_bytes());
-        if before != self.grown_bytes {
-            self.counters.grew(before, self.grown_bytes);
-        }
     }
 }

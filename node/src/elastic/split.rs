@@ -10,11 +10,12 @@ use std::{
 use lineside_node_runtime::{
     backend::{RunError, STACK_BYTES, Session},
     measure::RunTime,
+    run_budget::Shortage,
 };
 use lineside_wire::{Limits, Tensor};
 use tracing::warn;
 
-use super::{ElasticSession, input_bytes, run_times::LONG_RUN, timed};
+use super::{ElasticSession, input_bytes, run_times::LONG_RUN, runner::Runner};
 use crate::tensor_batch::{join, split};
 
 /// Maximum shards per core. Small shards finish at about the same time, and release a borrowed session quickly.
@@ -38,6 +39,10 @@ impl Splitting {
             .unwrap_or(1)
     }
 
+    fn is_allowed(&self) -> bool {
+        self.shard_rows_min.load(Ordering::Relaxed) != 0
+    }
+
     fn end(&self) {
         if self.shard_rows_min.swap(0, Ordering::Relaxed) != 0 {
             warn!(
@@ -55,6 +60,7 @@ type ShardResult = (usize, Result<Vec<Tensor>, RunError>, RunTime);
 struct Shards<'a> {
     inputs: &'a [Vec<Tensor>],
     wanted: &'a [usize],
+    runner: Runner<'a>,
     order: Vec<usize>,
     next: AtomicUsize,
 }
@@ -67,7 +73,7 @@ impl Shards<'_> {
             && should_continue()
             && let Some(&index) = self.order.get(self.next.fetch_add(1, Ordering::AcqRel))
         {
-            let (outputs, run) = timed(session, &self.inputs[index], self.wanted);
+            let (outputs, run) = self.runner.timed(session, &self.inputs[index], self.wanted);
             if outputs.is_err() {
                 // The request has failed, so no further shard starts.
                 self.next.store(self.order.len(), Ordering::Release);
@@ -89,16 +95,12 @@ impl ElasticSession<'_> {
         let (instances, slot, cores) = (self.instances, self.slot, self.own_core.cores);
         let mut order: Vec<usize> = (0..inputs.len()).collect();
         order.sort_by_key(|index| Reverse(input_bytes(&inputs[*index])));
-        let shards = &Shards { inputs, wanted, order, next: AtomicUsize::new(0) };
+        let shards = &Shards { inputs, wanted, runner: self.runner, order, next: AtomicUsize::new(0) };
         let help = || {
             let _core = cores.borrow_one()?;
             let (instance, mut lent) = instances.own.iter().find_map(|one| Some((one, one.borrow()?)))?;
             let should_continue = || !instance.is_claimed() && !cores.is_overbooked();
-            let results = slot.with_stopper(&lent.session.stopper(), || {
-                shards.run_while(lent.session.as_mut(), should_continue)
-            });
-            lent.count_memory();
-            results
+            slot.with_stopper(&lent.stopper(), || shards.run_while(lent.as_mut(), should_continue))
         };
         let helpers = cores.idle().min(inputs.len().min(instances.own.len()).saturating_sub(1));
         let begun = tokio::time::Instant::now();
@@ -154,9 +156,25 @@ impl ElasticSession<'_> {
                 }
                 outputs
             }
+            Err(error) if Shortage::of(&error).is_some() => Some(Err(error)),
             // An unsplit run reports the error with the shapes and indices that the caller sent.
             Err(RunError::Failed(_) | RunError::TooLarge { .. }) => None,
             Err(error @ (RunError::Stopped | RunError::Killed(_))) => Some(Err(error)),
+        }
+    }
+
+    /// Runs the two halves of a request one after the other. Returns `None` if its rows cannot be split.
+    pub(super) fn run_halves(
+        &mut self,
+        inputs: &[Tensor],
+        wanted: &[usize],
+    ) -> Option<Result<Vec<Tensor>, RunError>> {
+        let rows =
+            even_shards(rows(inputs).filter(|rows| *rows > 1 && self.instances.splitting.is_allowed())?, 2);
+        let halves = split(inputs, &rows).ok()?;
+        match halves.iter().map(|half| self.run(half, wanted)).collect::<Result<Vec<_>, _>>() {
+            Ok(outputs) => concatenated(&outputs, &rows),
+            Err(error) => Some(Err(error)),
         }
     }
 }

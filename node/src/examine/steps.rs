@@ -10,6 +10,7 @@ use std::{
 use lineside_node_generation::RunningGenerations;
 use lineside_node_repository::{Files, ModelFormat, Scan, VersionId, policy, settings::Source};
 use lineside_node_runtime::backend::OpenError;
+use lineside_node_runtime::run_budget::RunBudget;
 use lineside_wire::{ModelName, ModelVersion, NodeId};
 
 use crate::{
@@ -52,6 +53,7 @@ impl<'a> OpenedSteps<'a> {
             queue_max: 1,
             canceller: Arc::clone(&self.queue.canceller),
             cores: Arc::new(Cores::new(NonZeroUsize::MIN, RunningGenerations::default())),
+            run_budget: RunBudget::new(None),
             alive: self.alive.clone(),
             reopen: Arc::new(|| Err(OpenError::Panicked("a check does not open it again".to_owned()))),
             lost: Arc::new(|_| ()),

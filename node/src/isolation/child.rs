@@ -5,20 +5,18 @@ use std::{fs, io, os::unix::net::UnixStream, sync::Arc, thread};
 use crossbeam_channel::{Receiver, bounded};
 use lineside_node_runtime::{
     backend::{Backend as _, OnnxRuntime, STACK_BYTES, Session, Stopper},
+    run_budget::RunBudget,
     threads::NICENESS,
 };
-use lineside_wire::{PayloadBuilder, Tensor, decode_part};
+use lineside_wire::{PayloadBuilder, decode_part};
 use rustix::process::{
     Resource, Rlimit, Signal, getpid, kill_process, nice, set_parent_process_death_signal, setrlimit,
 };
 
 use super::wire::{
-    Incoming, OPEN, OpenRequest, OpenedModel, RESET, RUN, Received, STOP, incoming, send_response,
+    Incoming, OPEN, OpenRequest, OpenedModel, RESET, RUN, Received, Run, STOP, incoming, send_response,
     send_run_response,
 };
-
-/// The inputs and requested outputs of a run. Only one is in flight, since the node waits for each response.
-type Run = (Vec<Tensor>, Vec<usize>);
 
 /// Opens the session that the first request describes, then serves run requests.
 pub(super) fn serve(stream: UnixStream) -> io::Result<()> {
@@ -52,8 +50,9 @@ fn work(request: &OpenRequest, from: Incoming, to: &UnixStream) -> io::Result<()
         Err(reason) => return send_response(to, &Err::<OpenedModel, _>(reason), PayloadBuilder::new()),
     };
     let runs = listen(from, session.stopper())?;
-    for (inputs, wanted) in runs {
-        send_run_response(to, session.run(&inputs, &wanted))?;
+    for Run { inputs, wanted, memory_max } in runs {
+        let budget = RunBudget::new(Some(memory_max.unwrap_or(u64::MAX)));
+        send_run_response(to, budget.run(false, || false, || session.run(&inputs, &wanted)).flatten())?;
     }
     Ok(())
 }
@@ -75,12 +74,13 @@ fn open(request: &OpenRequest) -> Result<(Box<dyn Session>, OpenedModel), String
 
 /// Reads the node's requests on a separate thread, so that a run can be aborted.
 fn listen(mut from: Incoming, stopper: Arc<dyn Stopper>) -> io::Result<Receiver<Run>> {
+    // The node waits for each response, so only one run is in flight.
     let (to_run, runs) = bounded(1);
     let read_requests = move || {
         loop {
             let result = Received::read(&mut from).and_then(|received| {
                 match received.request()? {
-                    (RUN, params) => drop(to_run.send(received.inputs(params)?)),
+                    (RUN, params) => drop(to_run.send(received.run(params)?)),
                     (STOP, _) => stopper.stop(),
                     (RESET, _) => stopper.reset(),
                     (other, _) => return Err(io::Error::other(format!("there is no method {other}"))),

@@ -63,10 +63,6 @@ impl Session for MovableSession {
         Arc::clone(&self.exchange) as _
     }
 
-    fn grown_bytes(&self) -> u64 {
-        lock(&self.exchange.current).grown_bytes()
-    }
-
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
         let exchange = &self.exchange;
         exchange.take_over(lock(&exchange.current));

@@ -18,7 +18,10 @@ use lineside_node_repository::{
     Signature,
     settings::{Execution, Precision},
 };
-use lineside_node_runtime::backend::{Options, RunError};
+use lineside_node_runtime::{
+    backend::{Options, RunError},
+    run_budget::RunBudget,
+};
 use lineside_wire::{
     AlignedBuffer, CallContext, EncodedFrame, FRAME_HEAD_BYTES, FrameHead, FrameKind, Limits, Message,
     PayloadBuilder, RequestId, Tensor, TensorHeader, TensorSpec, decode_part, join_tensors, split_tensors,
@@ -100,7 +103,16 @@ pub(super) struct OpenedModel {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Inputs {
     inputs: Vec<TensorHeader>,
+    wanted: Vec<usize>,
+    memory_max: Option<u64>,
+}
+
+/// A decoded `run`.
+pub(super) struct Run {
+    pub(super) inputs: Vec<Tensor>,
     pub(super) wanted: Vec<usize>,
+    /// The node's budget for runs, which each isolated process has to itself.
+    pub(super) memory_max: Option<u64>,
 }
 
 /// The result of `run`.
@@ -140,7 +152,8 @@ pub(super) fn send_request<P: Serialize>(
 
 pub(super) fn send_run_request(to: impl Write, inputs: &[Tensor], wanted: &[usize]) -> io::Result<()> {
     let (headers, payload) = join_tensors(inputs);
-    send_request(to, RUN, &Inputs { inputs: headers, wanted: wanted.to_vec() }, payload)
+    let params = Inputs { inputs: headers, wanted: wanted.to_vec(), memory_max: RunBudget::current_limit() };
+    send_request(to, RUN, &params, payload)
 }
 
 pub(super) fn send_response<R: Serialize>(
@@ -210,10 +223,10 @@ impl Received {
         }
     }
 
-    /// Decodes the inputs and the requested outputs of a `run` request.
-    pub(super) fn inputs(&self, params: &[u8]) -> io::Result<(Vec<Tensor>, Vec<usize>)> {
-        let Inputs { inputs, wanted } = decode_part(params).map_err(broken)?;
-        Ok((split_tensors(inputs, &self.payload).map_err(broken)?, wanted))
+    /// Decodes a `run` request.
+    pub(super) fn run(&self, params: &[u8]) -> io::Result<Run> {
+        let Inputs { inputs, wanted, memory_max } = decode_part(params).map_err(broken)?;
+        Ok(Run { inputs: split_tensors(inputs, &self.payload).map_err(broken)?, wanted, memory_max })
     }
 
     /// Decodes the response to a `run` request for the outputs `wanted`.

@@ -78,8 +78,7 @@ impl Loader {
                 bytes: match model.info.memory_bytes {
                     0 => model.info.file_bytes.saturating_mul(MEMORY_PER_FILE),
                     measured => measured,
-                }
-                .saturating_add(model.counters.grown_bytes()),
+                },
                 used_ms: last_ms.max(loaded_ms),
                 busy: model.id == *target
                     || !model.queue.is_idle()

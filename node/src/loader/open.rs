@@ -63,6 +63,7 @@ impl Loader {
             queue_max: queue_max.get(),
             canceller: Arc::clone(canceller),
             cores: Arc::clone(cores),
+            run_budget: Arc::clone(&self.context.run_budget),
             alive: alive.clone(),
             reopen: ready.reopen.clone().unwrap_or_else(|| Arc::new(open)),
             lost: self.when_lost(id, serial),

@@ -55,7 +55,7 @@ impl StepQueue {
         let StepTerms { caller, priority, is_line, deadline } = terms;
         let arrived = Instant::now();
         let remaining = deadline.saturating_duration_since(arrived);
-        let admission = AdmissionRequest { remaining, queue_timeout: None, priority, caller };
+        let admission = AdmissionRequest { remaining, queue_timeout: None, priority, caller, ahead: None };
         let permit = self.queue.admit_step(&model.queue, admission, is_line, arrived);
         let meta = RequestMeta {
             rows: rows(&request),

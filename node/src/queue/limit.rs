@@ -1,4 +1,4 @@
-//! The adaptive limit on a node's queued calls, driven by their queue delay.
+//! The adaptive limit on a model's queued calls, driven by their queue delay.
 //!
 //! Pure: no clock, no lock. Each queued call contributes the ratio of its delay to its [`target_delay`]. A call above
 //! its target would have been served sooner by another node, even if it meets its deadline here. The mean ratio of a

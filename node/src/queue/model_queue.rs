@@ -1,10 +1,18 @@
-//! Per-model admission state: session and queue counters, and the estimate of the queue delay.
+//! Per-model admission state: session and queue counters, the adaptive limit, and the estimate of the queue delay.
 
 use std::{
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        Mutex, TryLockError,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
+use super::{
+    AdmissionRequest, Rejection,
+    callers::Callers,
+    limit::{AdaptiveLimit, DelaySample, Pressure},
+};
 use crate::batcher::BatchRules;
 
 /// Gives the newest run a weight of 1/8 in the EWMAs, so that a slow first run fades within a few tens of calls.
@@ -18,7 +26,16 @@ pub(super) const BATCH_SCALE: u64 = 256;
 pub(crate) struct ModelQueue {
     sessions: usize,
     /// Maximum number of queued calls.
-    pub(super) max: usize,
+    max: usize,
+    /// Adjusts [`Self::limit`].
+    adaptive: Mutex<AdaptiveLimit>,
+    /// Current limit on queued calls while every slot is busy.
+    limit: AtomicUsize,
+    /// Peak of the queued calls since the last update of the limit.
+    queued_peak: AtomicUsize,
+    /// Whether the limit has rejected a call since its last update.
+    has_rejected: AtomicBool,
+    pub(super) callers: Callers,
     rules: BatchRules,
     /// Queued calls by priority level, highest priority first.
     pub(super) queued: Box<[AtomicUsize]>,
@@ -41,6 +58,11 @@ impl ModelQueue {
         Self {
             sessions,
             max,
+            adaptive: Mutex::new(AdaptiveLimit::new(max)),
+            limit: AtomicUsize::new(max),
+            queued_peak: AtomicUsize::new(0),
+            has_rejected: AtomicBool::new(false),
+            callers: Callers::new(),
             queued: (0..levels).map(|_| AtomicUsize::new(0)).collect(),
             line_queued: AtomicUsize::new(0),
             sessions_held: AtomicUsize::new(0),
@@ -79,12 +101,61 @@ impl ModelQueue {
         }
     }
 
+    /// Returns whether the queue may have `length` calls with `excess` beyond the adaptive limit, and notes the demand.
+    pub(super) fn try_grow_to(&self, length: usize, excess: usize) -> bool {
+        let has_room = length <= self.limit.load(Ordering::Relaxed).saturating_add(excess).min(self.max);
+        if has_room {
+            self.queued_peak.fetch_max(length, Ordering::Relaxed);
+        } else {
+            self.has_rejected.store(true, Ordering::Relaxed);
+        }
+        has_room
+    }
+
+    /// Feeds a queue delay to the adaptive limit, and returns the limit if that has updated it.
+    pub(super) fn record_delay(&self, sample: DelaySample) -> Option<usize> {
+        let mut limit = match self.adaptive.try_lock() {
+            Ok(limit) => limit,
+            Err(TryLockError::Poisoned(limit)) => limit.into_inner(),
+            // Another worker is recording. The mean tolerates a lost sample.
+            Err(TryLockError::WouldBlock) => return None,
+        };
+        limit.record(sample).then(|| {
+            let pressure = Pressure {
+                queued_peak: self.queued_peak.swap(self.queued_total(), Ordering::Relaxed),
+                rejected: self.has_rejected.swap(false, Ordering::Relaxed),
+            };
+            limit.update(pressure, sample.admitted_at + sample.delay);
+            self.limit.store(limit.get(), Ordering::Relaxed);
+            limit.get()
+        })
+    }
+
+    /// Returns the expected wait of a call that finds no idle session.
+    ///
+    /// # Errors
+    /// It would miss its deadline or its queue timeout.
+    pub(crate) fn check_in_time(&self, request: AdmissionRequest) -> Result<Duration, Rejection> {
+        let wait = match request.ahead {
+            Some(ahead) => self.wait_behind(ahead),
+            None => self.expected_wait(self.level(request.priority)),
+        };
+        let times_out = request.queue_timeout.is_some_and(|timeout| timeout < wait);
+        if times_out || request.remaining < wait.saturating_add(self.run_time()) {
+            return Err(Rejection::TooLate { wait });
+        }
+        Ok(wait)
+    }
+
     /// Estimates the queue delay of a new call at `level` while every session is busy.
     ///
     /// A call with an earlier deadline than the queued ones may start sooner. A call that finds an idle session is
     /// admitted without this estimate, because only new runs can correct an average that one slow run has inflated.
     pub(super) fn expected_wait(&self, level: usize) -> Duration {
-        let ahead: usize = self.queued[..=level].iter().map(|count| count.load(Ordering::Acquire)).sum();
+        self.wait_behind(self.queued[..=level].iter().map(|count| count.load(Ordering::Acquire)).sum())
+    }
+
+    fn wait_behind(&self, ahead: usize) -> Duration {
         let batch_capacity = self.batch_capacity.load(Ordering::Relaxed);
         let reserved = self.reserved.load(Ordering::Acquire);
         // The call fits into a batch that is still forming.

@@ -94,11 +94,10 @@ impl Permit {
         // A call with a reserved session did not wait behind other calls.
         if self.state == State::Queued {
             let delay = now.saturating_duration_since(self.admitted_at);
-            self.queue.record_delay(DelaySample {
-                admitted_at: self.admitted_at,
-                delay,
-                target_delay: self.target_delay,
-            });
+            self.queue.record_delay(
+                &self.model_queue,
+                DelaySample { admitted_at: self.admitted_at, delay, target_delay: self.target_delay },
+            );
         }
     }
 
@@ -166,7 +165,7 @@ impl Permit {
         match self.state {
             State::Queued => {
                 self.model_queue.queued[self.level].fetch_sub(1, Ordering::AcqRel);
-                self.queue.callers.decrement(self.caller);
+                self.model_queue.callers.decrement(self.caller);
                 if self.is_line {
                     self.model_queue.line_queued.fetch_sub(1, Ordering::AcqRel);
                 }

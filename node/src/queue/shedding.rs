@@ -1,10 +1,24 @@
-//! Load shedding: selects the queued calls that a new call may displace when the queue is full.
+//! Load shedding: selects the queued calls that a new call may displace when a queue is full.
 //!
 //! Levels count from 0, the highest priority, so the call with the largest level is shed first.
 
 use std::sync::Arc;
 
-use super::{AdmissionRequest, Caller, ModelQueue, Permit, Queue};
+use super::{AdmissionRequest, ModelQueue, Permit, Rejection};
+
+/// By how many calls a victim's share must exceed the new call's. With one, it would only displace the new call in turn.
+const LEAD_MIN: usize = 2;
+
+/// Why a queued call gives up its place.
+#[derive(Clone, Copy, Debug)]
+enum Ground {
+    /// Its priority is lower. In another model's queue, that helps only if the node's is full.
+    Priority { is_node_full: bool },
+    /// Its model has at least this many calls in the node's full queue.
+    ModelShare(usize),
+    /// It is a call of the same model, whose caller has at least this many queued.
+    CallerShare(usize),
+}
 
 /// Matches the queued calls that may be shed in favour of a new call.
 #[derive(Clone, Debug)]
@@ -13,63 +27,72 @@ pub(crate) struct ShedFilter {
     model_queue: Arc<ModelQueue>,
     /// The new call's priority level, 0 the highest.
     level: usize,
-    /// A caller above its fair share, to shed only its calls; `None` to shed by priority alone.
-    victim: Option<Caller>,
-    /// Whether the node's queue is full, rather than only the model's.
-    node_full: bool,
+    ground: Ground,
 }
 
 impl ShedFilter {
-    /// Ranks a model's queue as a source of calls to shed, or returns `None` if no level in it matches.
-    ///
-    /// The largest rank is tried first: the queue with the lowest priority, and on a tie that of the new call's model.
-    pub(crate) fn rank(&self, model_queue: &Arc<ModelQueue>) -> Option<(usize, bool)> {
-        let lowest = model_queue.lowest_priority_level()?;
-        let is_same_model = Arc::ptr_eq(&self.model_queue, model_queue);
-        self.matches_level(model_queue, lowest).then_some((lowest, is_same_model))
+    /// Returns the filters to try, in order, for a rejected call.
+    pub(crate) fn all(
+        model_queue: &Arc<ModelQueue>,
+        request: AdmissionRequest,
+        rejection: Rejection,
+    ) -> impl Iterator<Item = Self> {
+        let level = model_queue.level(request.priority);
+        let is_node_full = matches!(rejection, Rejection::Full { .. });
+        // Calls of a lower priority do not make a call late.
+        let by_priority =
+            (!matches!(rejection, Rejection::TooLate { .. })).then_some(Ground::Priority { is_node_full });
+        let by_model = is_node_full.then(|| Ground::ModelShare(model_queue.queued_total() + LEAD_MIN));
+        let by_caller = model_queue.heavier_share(request).map(Ground::CallerShare);
+        let grounds = [by_priority, by_model, by_caller].into_iter().flatten();
+        grounds.map(move |ground| Self { model_queue: Arc::clone(model_queue), level, ground })
     }
 
-    /// Returns whether the priorities allow shedding a call at `level` of `model_queue`.
-    fn matches_level(&self, model_queue: &Arc<ModelQueue>, level: usize) -> bool {
-        let for_fairness = self.victim.is_some();
-        if !Arc::ptr_eq(&self.model_queue, model_queue) {
-            // Shedding another model's call frees no capacity in this model's queue.
-            if !self.node_full {
-                return false;
-            }
-            // The levels of two models are comparable only if both have priorities.
-            if !self.model_queue.has_priorities() || !model_queue.has_priorities() {
-                return for_fairness;
-            }
-        }
+    /// Ranks a model's queue as a source of calls to shed, or returns `None` if no call in it can match.
+    ///
+    /// The largest rank is tried first: the longest queue, or the lowest priority, and on a tie the new call's model.
+    pub(crate) fn rank(&self, model_queue: &Arc<ModelQueue>) -> Option<(usize, bool)> {
+        let lowest = model_queue.lowest_priority_level().filter(|level| self.matches(model_queue, *level))?;
+        let key =
+            if matches!(self.ground, Ground::ModelShare(_)) { model_queue.queued_total() } else { lowest };
+        Some((key, Arc::ptr_eq(&self.model_queue, model_queue)))
+    }
+
+    /// Returns whether a call at `level` of `model_queue` may be shed, whoever its caller is.
+    fn matches(&self, model_queue: &Arc<ModelQueue>, level: usize) -> bool {
+        let is_same_model = Arc::ptr_eq(&self.model_queue, model_queue);
+        // The levels of two models are comparable only if both have priorities.
+        let is_comparable =
+            is_same_model || (self.model_queue.has_priorities() && model_queue.has_priorities());
         // Fairness may displace a call of equal priority, but never one of higher priority.
-        if for_fairness { self.level <= level } else { self.level < level }
+        let is_higher = is_comparable && level < self.level;
+        match self.ground {
+            Ground::Priority { is_node_full } => {
+                (is_same_model || is_node_full) && is_comparable && self.level < level
+            }
+            Ground::ModelShare(calls) => !is_higher && calls <= model_queue.queued_total(),
+            Ground::CallerShare(_) => !is_higher && is_same_model,
+        }
+    }
+}
+
+impl ModelQueue {
+    /// Returns how many queued calls a caller must have to give way to `request`, if any caller has as many.
+    pub(crate) fn heavier_share(&self, request: AdmissionRequest) -> Option<usize> {
+        let own = self.callers.count(request.caller);
+        // A flood's own calls, which are most rejections, need no scan.
+        let is_possible = 2 * own + LEAD_MIN <= self.queued_total();
+        Some(own + LEAD_MIN).filter(|calls| is_possible && self.callers.any_has(*calls))
     }
 }
 
 impl Permit {
-    /// Returns this queued call's level if `filter` matches it. A pipeline step never matches.
-    pub(crate) fn shed_rank(&self, filter: &ShedFilter) -> Option<usize> {
-        let caller_matches = filter.victim.is_none_or(|victim| victim == self.caller);
-        (caller_matches && !self.is_step && filter.matches_level(&self.model_queue, self.level))
-            .then_some(self.level)
-    }
-}
-
-impl Queue {
-    /// Returns the filters to try, in order, for a call that found the node's or its model's queue full.
-    ///
-    /// The first matches lower priorities. If the caller is below its fair share, a second matches the heaviest caller.
-    pub(crate) fn shed_filters(
-        &self,
-        model_queue: &Arc<ModelQueue>,
-        request: AdmissionRequest,
-        node_full: bool,
-    ) -> impl Iterator<Item = ShedFilter> {
-        let level = model_queue.level(request.priority);
-        let filter = |victim| ShedFilter { model_queue: Arc::clone(model_queue), level, victim, node_full };
-        let capacity = if node_full { self.capacity() } else { model_queue.max.min(self.max) };
-        let victim = self.callers.victim_for(request.caller, capacity);
-        [Some(filter(None)), victim.map(|caller| filter(Some(caller)))].into_iter().flatten()
+    /// Ranks this queued call by its level and then its caller's share, if `filter` matches it. A pipeline step never
+    /// matches.
+    pub(crate) fn shed_rank(&self, filter: &ShedFilter) -> Option<(usize, usize)> {
+        let share = self.model_queue.callers.count(self.caller);
+        let is_within_share = matches!(filter.ground, Ground::CallerShare(calls) if share < calls);
+        (!is_within_share && !self.is_step && filter.matches(&self.model_queue, self.level))
+            .then_some((self.level, share))
     }
 }

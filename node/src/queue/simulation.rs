@@ -191,6 +191,7 @@ impl World {
             queue_timeout: None,
             priority: 0,
             caller: Caller::ONE,
+            ahead: None,
         };
         let Node { queue, model_queue, batcher, .. } = &mut self.nodes[node];
         let permit = queue.admit(model_queue, admission, now).map_err(Rejection::retry_after)?;

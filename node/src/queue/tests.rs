@@ -10,6 +10,7 @@ const LONG: AdmissionRequest = AdmissionRequest {
     queue_timeout: None,
     priority: 0,
     caller: Caller::ONE,
+    ahead: None,
 };
 
 fn ms(ms: u64) -> Duration {
@@ -250,6 +251,20 @@ fn batch_rules(max_size: u64, levels: u8) -> BatchRules {
     BatchRules { max_size, levels, default_priority: levels, ..BatchRules::default() }
 }
 
+/// Returns the filters for a call that has found the node's queue full, or else its model's.
+fn filters(
+    model_queue: &Arc<ModelQueue>,
+    request: AdmissionRequest,
+    is_node_full: bool,
+) -> impl Iterator<Item = ShedFilter> {
+    let wait = Duration::ZERO;
+    ShedFilter::all(
+        model_queue,
+        request,
+        if is_node_full { Rejection::Full { wait } } else { Rejection::ModelFull { wait } },
+    )
+}
+
 /// Returns for each filter whether it would shed `permit`.
 fn yields(permit: &Permit, shed_filters: impl Iterator<Item = ShedFilter>) -> Vec<bool> {
     shed_filters.map(|filter| permit.shed_rank(&filter).is_some()).collect()
@@ -267,14 +282,14 @@ fn a_higher_priority_may_have_the_place_of_a_lower_one_and_of_no_other() {
     let unranked = admit(&queue, &plain, LONG).unwrap();
     let by = |model_queue: &Arc<ModelQueue>, priority, full| {
         [&low, &middle, &unranked]
-            .map(|permit| yields(permit, queue.shed_filters(model_queue, request(priority), full)) == [true])
+            .map(|permit| yields(permit, filters(model_queue, request(priority), full))[0])
     };
     assert_eq!(by(&press, 1, true), [true, true, false]);
     assert_eq!(by(&press, 2, true), [true, false, false]);
     assert_eq!(by(&press, 3, true), [false; 3]);
     assert_eq!(by(&press, 1, false), [true, false, false], "its own queue is full, not the node");
     assert_eq!(by(&plain, 1, true), [false; 3], "a model without priorities says nothing of others");
-    let filter = queue.shed_filters(&weld, request(1), true).next().unwrap();
+    let filter = filters(&weld, request(1), true).next().unwrap();
     assert!(filter.rank(&weld) < filter.rank(&press), "the lowest first");
     assert_eq!(filter.rank(&plain), None);
 }
@@ -287,23 +302,69 @@ fn who_floods_the_queue_gives_places_to_who_has_none() {
     let mut flood: Vec<_> = (0..4).map(|_| admit(&queue, &model_queue, of(Caller::ONE)).unwrap()).collect();
     let second = of(Caller::OTHER);
     assert!(matches!(admit(&queue, &model_queue, second), Err(Rejection::Full { .. })));
-    let shed_filters = || queue.shed_filters(&model_queue, second, true);
+    let shed_filters = || filters(&model_queue, second, false);
     assert_eq!(yields(&flood[3], shed_filters()), [false, true], "not by priority, but by share");
-    assert_eq!(queue.shed_filters(&model_queue, of(Caller::ONE), true).count(), 1, "the flood has no claim");
+    assert_eq!(filters(&model_queue, of(Caller::ONE), false).count(), 1, "the flood has no claim");
     drop(flood.pop());
     let first = admit(&queue, &model_queue, second).unwrap();
     assert_eq!(
-        yields(&first, queue.shed_filters(&model_queue, of(Caller::THIRD), true)),
+        yields(&first, filters(&model_queue, of(Caller::THIRD), false)),
         [false, false],
         "who has one keeps it"
     );
     drop(flood.pop());
     let _more = admit(&queue, &model_queue, second).unwrap();
-    assert_eq!(
-        queue.shed_filters(&model_queue, second, true).count(),
-        1,
-        "two of four each: it has its share"
-    );
+    assert_eq!(filters(&model_queue, second, false).count(), 1, "two of four each: it has its share");
+}
+
+#[test]
+fn the_delays_of_a_slow_model_leave_a_quick_one_its_queue() {
+    let (queue, [slow, quick]) = (Arc::new(Queue::new(1, 64, true)), [(); 2].map(|()| model_queue(1)));
+    let mut now = Instant::now();
+    for _ in 0..10 {
+        let mut held: Vec<_> = std::iter::from_fn(|| queue.admit(&slow, LONG, now).ok()).collect();
+        now += ms(5_000);
+        Permit::start_batch(&mut held, now);
+    }
+    let flood: Vec<_> = std::iter::from_fn(|| queue.admit(&slow, LONG, now).ok()).collect();
+    let neighbours: Vec<_> = std::iter::from_fn(|| queue.admit(&quick, LONG, now).ok()).collect();
+    assert!(flood.len() < 5, "{}", flood.len());
+    assert_eq!(flood.len() + neighbours.len(), 2 + 64);
+}
+
+proptest! {
+    /// The oracle counts the queued calls of each model and caller.
+    #[test]
+    fn a_full_queue_takes_from_the_model_and_then_the_caller_with_the_most(
+        max in 1_usize..12, arrivals in prop::collection::vec((0_usize..3, 0_usize..3), 0..80),
+    ) {
+        let (queue, models) = (queue(1, max), [(); 3].map(|()| model_queue(1)));
+        let _running = models.each_ref().map(|model| admit(&queue, model, LONG).unwrap());
+        let mut held: Vec<(usize, usize, Permit)> = Vec::new();
+        for (model, caller) in arrivals {
+            let request = AdmissionRequest { caller: [Caller::ONE, Caller::OTHER, Caller::THIRD][caller], ..LONG };
+            if let Err(rejection) = admit(&queue, &models[model], request) {
+                let count = |model, caller: Option<usize>| {
+                    held.iter().filter(|it| it.0 == model && caller.is_none_or(|caller| it.1 == caller)).count()
+                };
+                let most_of_model = (0..3).map(|model| count(model, None)).max().unwrap();
+                let most_of_caller = |model| (0..3).map(|caller| count(model, Some(caller))).max().unwrap();
+                let victim = ShedFilter::all(&models[model], request, rejection).find_map(|filter| {
+                    let rank = |at: usize| Some((filter.rank(&models[held[at].0])?, held[at].2.shed_rank(&filter)?, at));
+                    (0..held.len()).filter_map(rank).max().map(|(.., at)| at)
+                });
+                let is_by_model = count(model, None) + 2 <= most_of_model;
+                prop_assert_eq!(victim.is_some(), is_by_model || count(model, Some(caller)) + 2 <= most_of_caller(model));
+                let Some(at) = victim else { continue };
+                let (from_model, from_caller, _) = held[at];
+                let is_right_model = if is_by_model { count(from_model, None) == most_of_model } else { from_model == model };
+                prop_assert!(is_right_model && count(from_model, Some(from_caller)) == most_of_caller(from_model));
+                held.remove(at);
+            }
+            held.push((model, caller, queue.admit_in_place(&models[model], request, Instant::now()).unwrap()));
+            prop_assert!(held.len() <= max);
+        }
+    }
 }
 
 #[test]

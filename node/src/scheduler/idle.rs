@@ -18,7 +18,6 @@ pub(super) struct IdleSessions(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// A FIFO, so that sessions take turns: each releases memory only during a run.
     asleep: VecDeque<Thread>,
     missed: bool,
 }

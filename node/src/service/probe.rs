@@ -55,8 +55,13 @@ impl NodeState {
         let now = Instant::now();
         let deadline = call.deadline.unwrap_or(now + CALL_TIME_MAX).min(now + CALL_TIME_MAX);
         let remaining = deadline.saturating_duration_since(now);
-        let admission =
-            AdmissionRequest { remaining, queue_timeout: None, priority: 0, caller: call.peer.node.into() };
+        let admission = AdmissionRequest {
+            remaining,
+            queue_timeout: None,
+            priority: 0,
+            caller: call.peer.node.into(),
+            ahead: None,
+        };
         // Beside other work, it would delay that work and measure their contention.
         let is_idle = self.queue.has_idle_slot() && model.queue.has_idle_session();
         let Some(permit) = is_idle.then(|| self.queue.admit(&model.queue, admission, now).ok()).flatten()

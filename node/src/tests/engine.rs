@@ -12,6 +12,7 @@ use lineside_node_repository::settings::{Batching, BatchingMode, Execution, Opti
 use lineside_node_runtime::{
     backend::{Backend, OWN_POOLS_MAX, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
     measure::{self, Measurement},
+    run_budget::{RunBudget, Shortage},
 };
 use lineside_testing::eventually;
 use lineside_wire::{AlignedBuffer, Datatype, Tensor};
@@ -131,32 +132,19 @@ const LARGEST_SUM: Network<'static> = Network {
 };
 
 #[test]
-fn a_session_does_not_keep_the_memory_of_a_single_large_input() {
-    // The growth is measured on the memory of the whole process.
-    if is_repeated_alone("a_session_does_not_keep_the_memory_of_a_single_large_input") {
-        return;
-    }
-    const LARGE: usize = 128 << 20;
-    let bench = Bench::new();
+fn a_run_above_its_budget_fails_by_name_and_its_session_serves_on() {
+    let (bench, budget) = (Bench::new(), RunBudget::new(Some(64 << 20)));
     let mut session = bench.session_of(&LARGEST_SUM);
-    let zeros = |bytes: usize| {
-        let buffer = AlignedBuffer::copy_of(&vec![0; bytes]);
-        [Tensor::new("x", Datatype::Fp32, vec![bytes as u64 / 4], buffer).unwrap()]
+    let mut run = |mebibytes: usize, is_line| {
+        let buffer = AlignedBuffer::copy_of(&vec![0; mebibytes << 20]);
+        let input = [Tensor::new("x", Datatype::Fp32, vec![buffer.len() as u64 / 4], buffer).unwrap()];
+        let outputs = budget.run(is_line, || false, || session.run(&input, &[0]));
+        outputs.map(|outputs| numbers(&outputs.unwrap()[0]))
     };
-    let small = zeros(4096);
-    let large = zeros(LARGE);
-    let mut run = |input: &[Tensor]| {
-        assert_eq!(numbers(&session.run(input, &[0]).unwrap()[0]), [0.0]);
-        session.grown_bytes()
-    };
-    for _ in 0..3 {
-        assert_eq!(run(&small), 0);
-    }
-    assert!(run(&large) < (LARGE / 2) as u64);
-    assert!(run(&small) < (LARGE / 2) as u64);
-    // After several large inputs in a row, the session keeps the memory and reports it.
-    let grown = [run(&large), run(&large), run(&large)];
-    assert!((LARGE / 2) as u64 <= grown[2], "{grown:?}");
+    let error = run(49, false).unwrap_err();
+    assert_eq!(Shortage::of(&error), Some(Shortage::TooLarge));
+    assert!(error.to_string().contains("at least 49 MiB, and the limit is 48 MiB"), "{error}");
+    assert_eq!([run(47, false), run(1, false), run(49, true)], [(); 3].map(|()| Ok(vec![0.0])));
 }
 
 #[test]

@@ -8,10 +8,11 @@ use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use super::{
-    Worker,
+    Worker, WorkerResources,
     work::{RunSummary, Work, running},
 };
 use crate::{
+    elastic::Runner,
     pipeline::{BoundPipeline, PipelineInput, StepOutput, StepTerms, StopSignal, decode},
     queue::Permit,
     request::QueuedRequest,
@@ -83,7 +84,10 @@ impl Work<'_> {
             let cores = pipeline.stable.steps.iter().map(|step| step.model.line_cores).max();
             self.resources.instances.line().reserve(cores.unwrap_or(1))
         });
-        let image = self.resources.instances.on_one_core(|| decode(&pipeline.stable, &fitting.inputs))?;
+        let WorkerResources { instances, slot, queue, .. } = self.resources;
+        let decode = || instances.on_one_core(|| decode(&pipeline.stable, &fitting.inputs));
+        let image = Runner::new(instances, slot, queue, is_line).within_budget(decode);
+        let image = image.map_err(|shortage| self.fault(shortage.into(), false))??;
         job.permit.await_steps();
         let terms = StepTerms { caller: job.permit.caller(), priority, is_line, deadline: job.deadline };
         let input = PipelineInput { image, inputs: &fitting.inputs, params: &call.params };

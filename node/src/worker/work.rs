@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use lineside_node_runtime::backend::{RunError, Session, guarded};
+use lineside_node_runtime::{
+    backend::{RunError, Session, guarded},
+    run_budget::Shortage,
+};
 use lineside_node_tasks::{Run, TaskContext, TaskError};
 use lineside_wire::{
     Executed, Fault, FaultCode, InferResult, Parameter, RunReport, Tensor, into_payload,
@@ -20,6 +23,9 @@ use crate::{
     request::QueuedRequest,
     statistics::now_ms,
 };
+
+/// The retry delay for a call that other runs have left no memory.
+const MEMORY_RETRY_MS: u64 = 500;
 
 /// The context of the calls that a worker dequeued together.
 #[derive(Clone, Copy)]
@@ -142,9 +148,19 @@ impl Work<'_> {
     pub(super) fn fault(self, failure: TaskError, ran: bool) -> Fault {
         let name = &self.resources.id.name;
         match failure {
-            TaskError::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => {
-                Fault::new(FaultCode::InferenceFailed, format!("{name} failed on this input: {error}"))
-            }
+            TaskError::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => match Shortage::of(&error) {
+                None => {
+                    Fault::new(FaultCode::InferenceFailed, format!("{name} failed on this input: {error}"))
+                }
+                // `Maybe` has the caller try a node that may have more memory.
+                Some(Shortage::TooLarge) => {
+                    let text = format!("{name} cannot run this input: {error}");
+                    Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::LimitExceeded, text) }
+                }
+                // An aborted run has no effect, so the call may be repeated.
+                Some(_) => Fault::new(FaultCode::Busy, format!("{name} cannot run now: {error}"))
+                    .retry_after_ms(MEMORY_RETRY_MS),
+            },
             TaskError::Run(RunError::Killed(end)) => {
                 let version = self.resources.id.version;
                 warn!(model = %name, %version, end, "an input crashed the process of this isolated model");

@@ -51,6 +51,17 @@ impl<'a> TaskContext<'a> {
         done
     }
 
+    /// Like [`Self::prepare`], for work that decodes an image, whose pixels count in the node's memory budget.
+    pub(crate) fn prepare_within_budget<T>(
+        &mut self,
+        work: impl Fn() -> Result<T, TaskError>,
+    ) -> Result<T, TaskError> {
+        let (begun, mut done) = (Instant::now(), None);
+        self.session.within_budget(&mut || done.insert(work()).is_ok())?;
+        self.prepared += begun.elapsed();
+        done.expect("a session calls the work at least once")
+    }
+
     /// Runs the model on so many rows, unless nobody waits any more.
     pub fn run(&mut self, inputs: &[Tensor], outputs: &[usize], rows: u64) -> Result<Vec<Tensor>, TaskError> {
         self.still_wanted()?;

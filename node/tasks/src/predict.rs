@@ -329,7 +329,7 @@ impl Predictor {
         turn: &mut TaskContext<'_>,
     ) -> Result<Vec<Tensor>, TaskError> {
         let threads = turn.threads();
-        let ((inputs, placement), checked, warnings) = turn.prepare(|| {
+        let ((inputs, placement), checked, warnings) = turn.prepare_within_budget(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
             let decoded = DecodedImage::decode(element.slice_ref(files[0]))
                 .and_then(|decoded| decoded.at_depth(self.bit_depth))

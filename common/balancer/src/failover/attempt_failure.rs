@@ -26,6 +26,8 @@ pub(super) enum AttemptFailure {
     Broken,
     /// The model failed on the input. Either the input or this peer is bad.
     ModelFailed,
+    /// The input needs more memory than this node has for a run. Another may have more.
+    TooLargeForNode,
     /// The peer reported that the deadline passed.
     Timeout(Executed),
     /// A gateway lost its node, and has already retried if that was allowed.
@@ -54,6 +56,13 @@ impl AttemptFailure {
                     && report.node == *node =>
             {
                 Self::ModelFailed
+            }
+            CallFailure::Fault { node, fault, report: Some(report) }
+                if fault.code == FaultCode::LimitExceeded
+                    && fault.executed == Executed::Maybe
+                    && report.node == *node =>
+            {
+                Self::TooLargeForNode
             }
             CallFailure::Fault { fault, .. } => Self::of_fault(fault),
         }
@@ -105,6 +114,7 @@ impl AttemptFailure {
             | Self::ModelNotFound
             | Self::NotReady
             | Self::NoState
+            | Self::TooLargeForNode
             | Self::LostByGateway
             | Self::Permanent => Outcome::Heard,
             // The pool reports this only if another peer succeeds. Until then, the input is the likelier cause.

@@ -85,6 +85,27 @@ fn what_was_not_run_moves_to_another_node_at_once() {
 }
 
 #[test]
+fn what_is_too_large_for_one_node_is_tried_on_another() {
+    let too_large = |reporter| {
+        let fault = Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::LimitExceeded, "told so") };
+        let load = lineside_wire::LoadReport::default();
+        let report =
+            lineside_wire::RunReport { node: reporter, load, queue_us: 0, run_us: 9, attempts: 1, batch: 1 };
+        CallFailure::Fault { node: press(), fault, report: Some(report) }
+    };
+    let error = |history: &History| history.clone().no_peer_error(&wanted(None), NoLease::Exhausted);
+    let mut history = pure();
+    assert!(matches!(fail(&mut history, too_large(press())), Next::Reroute));
+    assert!(
+        matches!(error(&history), CallError::Refused { fault, .. } if fault.code == FaultCode::LimitExceeded)
+    );
+    fail(&mut history, fault(FaultCode::Busy));
+    assert!(matches!(error(&history), CallError::AllBusy { .. }), "the busy node may have the memory");
+    assert!(matches!(fail(&mut of_session(), too_large(press())), Next::GiveUp(_)));
+    assert!(matches!(fail(&mut pure(), too_large(weld())), Next::GiveUp(_)), "a gateway has tried its nodes");
+}
+
+#[test]
 fn every_fault_has_its_place() {
     for code in FaultCode::ALL {
         let next = fail(&mut pure(), fault(*code));

@@ -18,6 +18,7 @@ use futures_util::future::BoxFuture;
 use lineside_mesh::{CallFailure, Demand, Destination, Outbound, PartialCall, Transfer};
 use lineside_wire::{
     CallContext, Executed,
+    client_share::ClientParams,
     line::{LineParams, YIELDED_PARAMETER},
     method,
 };
@@ -188,8 +189,9 @@ impl<'a, T: Transport> Race<'a, T> {
         let call = self.call;
         let context = CallContext { timeout_us: Some(micros(left)), attempt, ..call.context.clone() };
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
+        let client = self.transit.map_or(0, Transit::client);
         let (future, stall, link) =
-            match own.and_then(|own| own.infer(&call.params, &call.payload, &context)) {
+            match own.and_then(|own| own.infer_for(client, &call.params, &call.payload, &context)) {
                 // An in-process call has no connection that could stall.
                 Some(future) => (future, StallDetector::new(None, None, now.into_std()), None),
                 None if self.partial.is_some() => self.complete_partial(to, now),
@@ -203,7 +205,7 @@ impl<'a, T: Transport> Race<'a, T> {
                     let future = if context.is_line() {
                         self.send(to, context, transfer, LineParams::new(&call.params))
                     } else {
-                        self.send(to, context, transfer, &call.params)
+                        self.send(to, context, transfer, ClientParams::new(&call.params, client))
                     };
                     (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
                 }

@@ -77,11 +77,21 @@ impl OwnNode for NodeBeside {
         payload: &PayloadBuilder,
         context: &CallContext,
     ) -> Option<BoxFuture<'static, Result<InferReply, CallFailure>>> {
+        self.infer_for(0, params, payload, context)
+    }
+
+    fn infer_for(
+        &self,
+        client: u16,
+        params: &InferParams,
+        payload: &PayloadBuilder,
+        context: &CallContext,
+    ) -> Option<BoxFuture<'static, Result<InferReply, CallFailure>>> {
         // Over the network it is told so.
         if self.local.is_cordoned() {
             return None;
         }
-        let call = self.service.infer(params, payload, context)?;
+        let call = self.service.infer_for(client, params, payload, context)?;
         let node = self.id;
         Some(Box::pin(async move {
             match call.await {

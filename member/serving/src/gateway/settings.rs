@@ -14,10 +14,16 @@ pub fn gateway_config(config: &Config, with_models: bool) -> GatewayConfig {
     let usual = if with_models { 1 } else { cores.min(SHARDS_MAX) };
     let usual = u32::try_from(usual).ok().and_then(NonZeroU32::new);
     // With more, a burst of uploads would get the process killed instead of a 503.
-    let half_of_cgroup =
-        lineside_disk::cgroup::memory().and_then(|cgroup| usize::try_from(cgroup.limit / 2).ok());
+    let half =
+        lineside_node::total_memory().and_then(|total| usize::try_from(total / 2).ok()).unwrap_or(usize::MAX);
+    // Runs and models need their share, but the largest body must still fit beside its response.
+    let room = if with_models {
+        (half / 2).max(config.gateway.body_bytes_max.saturating_mul(2)).min(half)
+    } else {
+        half
+    };
     GatewayConfig {
-        bodies_bytes_max: config.gateway.bodies_bytes_max.min(half_of_cgroup.unwrap_or(usize::MAX)),
+        bodies_bytes_max: config.gateway.bodies_bytes_max.min(room),
         shards: config.gateway.shards.or(usual),
         drain_max: config.member.drain_within,
         ..config.gateway.clone()

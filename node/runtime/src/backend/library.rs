@@ -9,7 +9,7 @@ use std::{
 use ort::{environment::Environment, logging::LogLevel, session::builder::SessionBuilder};
 use tracing::{debug, info, warn};
 
-use super::{guarded, pools::shared_pool};
+use super::{allocator, guarded, pools::shared_pool};
 
 /// Why ONNX Runtime cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +55,7 @@ impl OnnxRuntime {
             let builder = ort::init_from(&library).map_err(|error| error.to_string())?;
             let builder = builder.with_name("lineside").with_telemetry(false).with_logger(Arc::new(log));
             let built = shared_pool(threads).and_then(|pool| builder.with_global_thread_pool(pool).build());
+            let built = built.and_then(|environment| allocator::register(&environment).map(|()| environment));
             built.map_err(|error| error.message().to_owned())
         })
         .unwrap_or_else(Err)

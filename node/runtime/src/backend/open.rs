@@ -10,7 +10,7 @@ use ort::session::builder::{GraphOptimizationLevel, SessionBuilder};
 use tracing::debug;
 
 use super::{
-    Backend, OpenError, OpenedSessions, Options, Session,
+    Backend, OpenError, OpenedSessions, Options, Session, allocator,
     explain::explain,
     guarded,
     library::OnnxRuntime,
@@ -200,11 +200,13 @@ impl Opener<'_> {
         for provider in self.usable {
             provider.register(&mut builder, is_wide)?;
         }
-        builder.commit_from_file(file)
+        allocator::while_opening(|| builder.commit_from_file(file))
     }
 
     fn configured(&self, builder: SessionBuilder, how: OpenMode<'_>) -> ort::Result<SessionBuilder> {
         let builder = builder.with_inter_threads(1)?.with_inter_op_spinning(false)?;
+        // A memory pattern is stored for every shape of the inputs, without a bound.
+        let builder = builder.with_env_allocators()?.with_memory_pattern(false)?;
         // Else ONNX Runtime runs there what no provider of the list knows, and says nothing.
         let builder = if self.usable.iter().any(|provider| provider.name == CPU) {
             builder

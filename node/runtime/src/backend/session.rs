@@ -14,26 +14,17 @@ use ort::{
 use tracing::warn;
 
 use super::{
-    MESSAGE_CHARS_MAX, RunError, Session, Stopper,
-    arena::{ArenaUse, Effect},
-    explain,
+    MESSAGE_CHARS_MAX, RunError, Session, Stopper, explain,
     inputs::{self, InputBuffers},
     outputs,
     pools::OwnPool,
 };
-
-use crate::memory::resident_bytes;
-
-/// Has a run give the processor's memory back that is free at its end.
-const SHRINKS: (&str, &str) = ("memory.enable_memory_arena_shrinkage", "cpu:0");
 
 /// A session of ONNX Runtime.
 pub(super) struct OnnxSession {
     session: ort::session::Session,
     signature: Signature,
     brake: Arc<SessionStopper>,
-    arena: ArenaUse,
-    grown_bytes: u64,
     buffers: InputBuffers,
     /// Last, so that the pool counts until its threads have ended.
     _pool: Option<OwnPool>,
@@ -45,19 +36,8 @@ impl OnnxSession {
         signature: Signature,
         pool: Option<OwnPool>,
     ) -> ort::Result<Self> {
-        let mut shrinking = RunOptions::new()?;
-        shrinking.set(SHRINKS.0, SHRINKS.1)?;
-        let brake =
-            SessionStopper { options: RunOptions::new()?, shrinking, stopped: AtomicBool::new(false) };
-        Ok(Self {
-            session,
-            signature,
-            brake: Arc::new(brake),
-            arena: ArenaUse::default(),
-            grown_bytes: 0,
-            buffers: InputBuffers::default(),
-            _pool: pool,
-        })
+        let brake = SessionStopper { options: RunOptions::new()?, stopped: AtomicBool::new(false) };
+        Ok(Self { session, signature, brake: Arc::new(brake), buffers: InputBuffers::default(), _pool: pool })
     }
 
     /// All outputs of a run, in the model's order.
@@ -69,10 +49,7 @@ impl OnnxSession {
         let expected = &self.signature.inputs;
         let in_order = expected.len() == inputs.len()
             && expected.iter().zip(inputs).all(|(spec, input)| spec.name == input.name);
-        let effect = self.arena.run(inputs.iter().map(|input| input.bytes.len() as u64).sum());
-        let options = if effect == Effect::Shrinks { &self.brake.shrinking } else { &self.brake.options };
-        // Asking the system takes as long as a small model runs: only where the answer changes.
-        let before = (effect != Effect::None).then(resident_bytes).flatten();
+        let options = &self.brake.options;
         let outputs = if in_order {
             self.session.run_with_options(values.as_slice(), options)
         } else {
@@ -80,9 +57,6 @@ impl OnnxSession {
                 inputs.iter().map(|input| input.name.as_str()).zip(values).collect();
             self.session.run_with_options(named, options)
         };
-        if let Some((before, after)) = before.zip(before.and_then(|_| resident_bytes())) {
-            self.grown_bytes = self.grown_bytes.saturating_add(after).saturating_sub(before);
-        }
         let outputs = outputs.map_err(|error| {
             if self.brake.stopped.load(Ordering::Acquire) { RunError::Stopped } else { RunError::from(error) }
         })?;
@@ -97,10 +71,6 @@ impl Session for OnnxSession {
 
     fn stopper(&self) -> Arc<dyn Stopper> {
         Arc::clone(&self.brake) as _
-    }
-
-    fn grown_bytes(&self) -> u64 {
-        self.grown_bytes
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
@@ -142,8 +112,6 @@ impl Session for OnnxSession {
 /// What stops a session's runs: they all look at the same flag of ONNX Runtime's, between two operators.
 struct SessionStopper {
     options: RunOptions<NoSelectedOutputs>,
-    /// Of runs that give memory back: options cannot change while another thread may stop their run.
-    shrinking: RunOptions<NoSelectedOutputs>,
     /// The same flag where it can be read. An error under it is a stop, whatever its words are.
     stopped: AtomicBool,
 }
@@ -151,13 +119,13 @@ struct SessionStopper {
 impl Stopper for SessionStopper {
     fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
-        if let Err(error) = self.options.terminate().and_then(|()| self.shrinking.terminate()) {
+        if let Err(error) = self.options.terminate() {
             warn!(%error, "a run cannot be stopped");
         }
     }
 
     fn reset(&self) {
-        if let Err(error) = self.options.unterminate().and_then(|()| self.shrinking.unterminate()) {
+        if let Err(error) = self.options.unterminate() {
             warn!(%error, "cannot resume a stopped session");
         }
         self.stopped.store(false, Ordering::Release);

@@ -15,7 +15,7 @@ use image::{
     },
 };
 use lineside_node_repository::clipped;
-use lineside_node_runtime::backend::guarded;
+use lineside_node_runtime::{backend::guarded, run_budget::try_charge};
 use memchr::memmem;
 
 use super::{
@@ -214,6 +214,10 @@ fn pixels(
     mut decoder: impl ImageDecoder,
     container: Container,
 ) -> Result<Content<'static>, String> {
+    // A small file can have many pixels. Rotating or converting them takes a second copy.
+    if !try_charge(decoder.total_bytes().saturating_mul(2)) {
+        return Err("the node has no memory to decode the image".to_owned());
+    }
     let orientation = decoder.orientation().map_err(|error| rejection(kind, &error))?;
     let mut image = DynamicImage::from_decoder(decoder).map_err(|error| rejection(kind, &error))?;
     image.apply_orientation(orientation);
