@@ -11,7 +11,13 @@ use std::{env, os::unix::process::CommandExt as _, process::Command};
 const NO_TELEMETRY: (&str, &str) = ("ORT_DISABLE_TELEMETRY", "1");
 
 /// Has the system's allocator ask for huge pages, which hold the weights of models: runs take 1 to 21 % less time.
-const HUGE_PAGES: (&str, &str) = ("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
+///
+/// It also fixes the allocator's thresholds. They would rise to 32 MiB while a model is optimised, and the heap would
+/// then keep the freed copies of its weights.
+const ALLOCATOR: (&str, &str) = (
+    "GLIBC_TUNABLES",
+    "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=1048576:glibc.malloc.trim_threshold=4194304",
+);
 
 /// Makes sure that the variables are there. Whoever has set one, to whatever, has decided. Where the program cannot begin anew,
 /// it goes on as it is.
@@ -26,7 +32,7 @@ pub(crate) fn complete() {
     if let Some(own_name) = arguments.next() {
         anew.arg0(own_name);
     }
-    let missing = [NO_TELEMETRY, HUGE_PAGES].into_iter().filter(|(name, _)| env::var_os(name).is_none());
+    let missing = [NO_TELEMETRY, ALLOCATOR].into_iter().filter(|(name, _)| env::var_os(name).is_none());
     let _not_begun = anew.args(arguments).envs(missing).exec();
 }
 
