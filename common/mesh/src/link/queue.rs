@@ -224,14 +224,22 @@ impl Queue {
         let beside = if is_shared { sent_beside(ticket.lane, own, backlog) } else { 0 };
         // No request is risked to find out whether an old rate still holds: the balancer sends a probe for that.
         let time = measured.or(self.meter.rate()).unwrap_or(Rate::GIGABIT).time_for(own + beside);
-        // An idle lane takes any request, which corrects a wrong rate.
-        let may_reject = measured.is_some() && ahead > 0;
+        // An idle link takes any request, which corrects a wrong rate.
+        let may_reject =
+            if is_shared { self.is_full_beside(ticket.lane, now) } else { measured.is_some() && ahead > 0 };
         let queued_calls = self.lanes[..PARTIAL].iter().map(|lane| lane.entries.len() as u64).sum();
         Forecast {
             time,
             queued_calls,
             late_by: demand.lateness(now + time, ADMISSION_MARGIN, now).filter(|_| may_reject),
         }
+    }
+
+    /// Returns whether another range of sizes fills the link, and so has measured its true rate.
+    fn is_full_beside(&self, range: usize, now: Instant) -> bool {
+        // Small transfers alone do not fill a link.
+        let mut others = (1..SIZE_RANGES).filter(|other| *other != range).map(|other| &self.lanes[other]);
+        others.any(|lane| lane.head().is_some() && lane.rate(now).is_some())
     }
 
     pub(super) fn enqueue(&mut self, demand: Demand, now: Instant) -> Ticket {

@@ -211,6 +211,17 @@ fn a_transfer_overtakes_any_that_is_four_times_as_long_and_cannot_starve_it() {
 }
 
 #[test]
+fn the_first_transfer_of_its_size_is_rejected_if_others_would_make_it_late() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    (0..10).for_each(|_| assert!(cable.send(IMAGE, 0).is_some()));
+    cable.pass(ms(300));
+    // It takes 1.7 s alone, and twice that beside them.
+    let demand = Demand { bytes: 20_000_000, ..Demand::default() };
+    assert_eq!(cable.offer(demand, ms(3_000)), None);
+    assert!(cable.offer(demand, ms(4_000)).is_some());
+}
+
+#[test]
 fn an_overload_of_mixed_sizes_keeps_the_goodput() {
     for seed in seeds(5) {
         let (rng, mut cable) = (&mut StdRng::seed_from_u64(seed), Cable::new(Rate::FAST_ETHERNET));
