@@ -48,7 +48,7 @@ def test_requests_go_to_the_fast_node_it_shows_why_and_a_probe_finds_a_faster_on
 
 def test_probes_count_in_no_statistics(cluster):
     cluster.add("server", FAST, 1)
-    cluster.add("box", 30, 1)
+    cluster.add("box", SLOW, 1)
     cluster.wait_until(lambda: is_far_sooner(cluster, "server", "box"))
     before, sent = times_of(cluster)["box"], []
     write_model(cluster.home / "box-models", 8)

@@ -1,6 +1,7 @@
 """Every real model gives, through a node, the very bytes that Python's ONNX Runtime gives."""
 
 import re
+from itertools import combinations, pairwise
 
 import numpy
 import onnxruntime
@@ -57,11 +58,24 @@ def test_every_fetched_model_is_served(node):
         assert node.fetch(f"/v2/models/{model}").json()["name"] == model
 
 
+def in_pieces(judge, model, inputs):
+    """The results of each way to split the rows. The last bits depend on it, and a node splits by its idle cores."""
+    rows = len(next(iter(inputs.values())))
+    for cuts in (cuts for count in range(rows) for cuts in combinations(range(1, rows), count)):
+        pieces = [{name: array[start:end] for name, array in inputs.items()} for start, end in pairwise([0, *cuts, rows])]
+        results = [judge(model, piece) for piece in pieces]
+        yield {name: numpy.concatenate([result[name] for result in results]) for name in results[0]}
+
+
 @pytest.mark.parametrize("model", INPUTS)
 def test_answers_are_the_same_bit_for_bit(node, judge, random, model):
     for size in range(1, ROUNDS + 1):
         inputs = INPUTS[model](random, size)
-        same(node.infer(model, inputs), judge(model, inputs))
+        given = node.infer(model, inputs)
+        # Dynamic quantisation scales by all rows, so those must run together.
+        allowed = [] if model == "sentences" else in_pieces(judge, model, inputs)
+        equal = (one for one in allowed if all(numpy.array_equal(given[name], one[name]) for name in one))
+        same(given, next(equal, None) or judge(model, inputs))
 
 
 def test_sentences_that_mean_the_same_lie_together(node):
