@@ -123,12 +123,14 @@ def test_a_slow_client_is_sent_whole_in_one_attempt_and_leaves_the_rate_alone(de
 def test_the_rest_of_a_request_outwaits_the_stall_timeout_of_its_frame(detecting_site, node_binary):
     site = detecting_site
     press = site.add("press", "gateway", 1000, 'gateway.deadline = "60s"')
-    site.add("weld", "node", 10, binary=node_binary)
+    site.add("weld", "node", 2, binary=node_binary)
     site.burst(press, upload(500_000))
     started = forwarded_until(site, press, "weld", 100_000)
-    site.start(press, upload(9_000_000))
-    while press.metric("lineside_tries_total") < 2:
-        started.send(started.sent + 20_000)
+    # Of its own size, because it would overtake a larger one.
+    before = site.lan.received("weld")
+    site.start(press, upload(SIZE))
+    # More than its head start: the other has its turn on the link, for another 6 s.
+    site.wait_until(lambda: started.send(started.sent + 20_000) and site.lan.received("weld") - before > 400_000)
     flight = started.finish()
     assert flight["attempts"] == 1 and flight["streamed_bytes"] > 0 and flight["link_us"] > 5_000_000
 
