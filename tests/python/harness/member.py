@@ -34,7 +34,10 @@ def run(
     *arguments: str | Path, binary: str | Path = BINARY, settings: Settings | None = None, timeout: float = 3 * TIMEOUT_S
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command of the binary, which may fail."""
-    return subprocess.run([binary, *arguments], env=environment(settings), capture_output=True, text=True, timeout=timeout)
+    # A session is a scheduling group. In that of the suites' drivers, a backup's nice 19 would starve it.
+    return subprocess.run(
+        [binary, *arguments], env=environment(settings), capture_output=True, text=True, timeout=timeout, start_new_session=True
+    )
 
 
 def copy_models(repository: Path, names: Iterable[str]) -> Path:
