@@ -3,6 +3,7 @@
 import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from math import inf
 
 import pytest
 from cables import download, upload
@@ -25,22 +26,21 @@ def times_of(cluster):
     return {name: own[0]["total_us"] for name, own in times.items() if own}
 
 
-def is_far_sooner(cluster, fast, slow):
-    times = times_of(cluster)
-    return len(times) == 2 and 3 * times[fast] < times[slow]
+def is_far_sooner(times):
+    return len(times) == 2 and 3 * times["server"] < times["box"]
 
 
 def test_requests_go_to_the_fast_node_it_shows_why_and_a_probe_finds_a_faster_one(cluster):
     server, box = cluster.add("server", 10, 1), cluster.add("box", SLOW, 4)
-    cluster.wait_until(lambda: is_far_sooner(cluster, "server", "box"))
-    cluster.wait_until(lambda: cluster.count("server", 10) == 10)
+    # A time that was measured while the machine was busy is corrected only by requests.
+    cluster.wait_until(lambda: cluster.count("server", 10) == 10 and is_far_sooner(times_of(cluster)), 2 * TIMEOUT_S)
     flight = cluster.flight()
     chosen, runner_up = flight["predicted"]["chosen"], flight["predicted"]["runner_up"]
     assert chosen["node"] == flight["node"]
     assert {chosen["node"], runner_up["node"]} == {server.address["node"], box.address["node"]}
     assert chosen["total_us"] == chosen["link_us"] + chosen["wait_us"] + chosen["run_us"] > 0
-    shown = cluster.gateway.run("models", "net").stdout
-    assert len(re.findall(r"time: \S+ from gate \(link \S+, wait \S+, run \S+\)", shown)) == 2, shown
+    time = re.compile(r"time: \S+ from gate \(link \S+, wait \S+, run \S+\)")
+    cluster.wait_until(lambda: len(time.findall(cluster.gateway.run("models", "net").stdout)) == 2)
 
     write_model(cluster.home / "box-models", FAST)
     cluster.wait_until(lambda: cluster.count("box", 10) == 10, 2 * TIMEOUT_S)
@@ -49,15 +49,15 @@ def test_requests_go_to_the_fast_node_it_shows_why_and_a_probe_finds_a_faster_on
 def test_probes_count_in_no_statistics(cluster):
     cluster.add("server", FAST, 1)
     cluster.add("box", SLOW, 1)
-    cluster.wait_until(lambda: is_far_sooner(cluster, "server", "box"))
-    before, sent = times_of(cluster)["box"], []
-    write_model(cluster.home / "box-models", 8)
+    sent = []
 
-    def is_measured_again():
+    def times_after_a_request():
         sent.append(cluster.flight())
-        return 2 * times_of(cluster)["box"] < before
+        return times_of(cluster)
 
-    cluster.wait_until(is_measured_again, 2 * TIMEOUT_S)
+    before = cluster.wait_until(lambda: is_far_sooner(times := times_after_a_request()) and times)
+    write_model(cluster.home / "box-models", 8)
+    cluster.wait_until(lambda: 2 * times_after_a_request().get("box", inf) < before["box"], 2 * TIMEOUT_S)
     # A reload keeps a version's statistics.
     [statistics] = cluster.gateway.fetch("/v2/models/net/stats").json()["model_stats"]
     assert statistics["inference_stats"]["success"]["count"] == len(sent)
@@ -78,7 +78,7 @@ def test_a_node_of_the_last_release_is_measured_by_requests(cluster, old):
     released = subprocess.check_output([ROOT / "tests/released/binary", "f80b31d"], text=True).strip()
     for name, products, sessions in ("server", FAST, 1), ("box", SLOW, 4):
         cluster.add(name, products, sessions, binary=released if name == old else None)
-    cluster.wait_until(lambda: cluster.count("server", 20) == 20 and is_far_sooner(cluster, "server", "box"))
+    cluster.wait_until(lambda: cluster.count("server", 20) == 20 and is_far_sooner(times_of(cluster)))
 
 
 @pytest.mark.full
