@@ -93,6 +93,12 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (CERTS_HOST, &[Admin]),
     (CERTS_REPLACE, &[Node, Gateway]),
     (TRUST_MERGE, &[Node, Gateway]),
+    (PATH_KEEP, &[Node, Gateway]),
+    (PATH_PROCESS, &[Node, Gateway]),
+    // A client needs only a gateway, and so gets no way into another zone.
+    (PATH_FIND, &[Node, Gateway, Admin]),
+    (PATH_RELAY, &[Node, Gateway, Admin]),
+    (PATH_ACCEPT, &[Node, Gateway]),
     (method::CANCEL, EVERYBODY),
     (LOG, &[Client, Node, Gateway, Admin]),
 ];
@@ -156,6 +162,21 @@ pub const MEMBER_RESOURCES: &str = "member.resources";
 
 /// Returns the links from the called member to the others.
 pub const MEMBER_LINKS: &str = "member.links";
+
+/// Has the called member keep a connection to the caller open, because the caller cannot dial it.
+pub const PATH_KEEP: &str = "path.keep";
+
+/// Returns a number that tells the called process from another with the same identity.
+pub const PATH_PROCESS: &str = "path.process";
+
+/// Checks whether the called member would relay to another one.
+pub const PATH_FIND: &str = "path.find";
+
+/// Opens a circuit through the called member to another one.
+pub const PATH_RELAY: &str = "path.relay";
+
+/// Opens the second half of a circuit, from its hub to its target.
+pub const PATH_ACCEPT: &str = "path.accept";
 
 /// Returns whether `method` is in [`TABLE`].
 #[must_use]

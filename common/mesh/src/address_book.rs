@@ -5,7 +5,8 @@
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
+    panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -13,16 +14,17 @@ use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{Destination, link::Links};
+use crate::{Destination, link::Links, path_state::Paths};
 
 /// Capacity of the address map and of the failure map: twice a full cluster. The oldest entry is evicted first.
-const MEMBERS_MAX: usize = 512;
+pub(crate) const MEMBERS_MAX: usize = 512;
 
 /// The known addresses of peers. Clones share their state, so all endpoints of a process see the same results.
 #[derive(Clone, Debug, Default)]
 pub struct AddressBook {
     book: Arc<Mutex<Book>>,
     links: Arc<Links>,
+    paths: Arc<AssertUnwindSafe<Paths>>,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +85,10 @@ impl AddressBook {
         &self.links
     }
 
+    pub(crate) fn paths(&self) -> &Paths {
+        &self.paths
+    }
+
     /// Sets this member's own addresses, which are skipped when dialling peers: machines often use the same address on
     /// their separate camera networks.
     pub fn set_own(&self, own: &MemberState) {
@@ -129,10 +135,12 @@ impl AddressBook {
             members.into_iter().take(MEMBERS_MAX).map(|(n, known)| (n, (0, known))).collect();
     }
 
-    /// Returns the addresses to dial for a destination, in order. There is at least one.
+    /// Returns the addresses to dial for a destination, in order. There is none if all are this member's own, as in
+    /// cells with the same inner subnet.
     pub(crate) fn candidates(&self, to: Destination) -> Vec<SocketAddr> {
         let book = self.book();
-        let Some(known) = book.get(to.node) else { return vec![to.address] };
+        let unknown = PeerAddresses::new(to.address);
+        let known = book.get(to.node).unwrap_or(&unknown);
         // An unknown address goes first, because the member may have moved there.
         let hint = known.all().all(|address| address != to.address).then_some(to.address);
         let mut candidates = Vec::new();
@@ -141,7 +149,7 @@ impl AddressBook {
                 candidates.push(address);
             }
         }
-        if candidates.is_empty() { vec![to.address] } else { candidates }
+        candidates
     }
 
     /// Records a member's greeting. `source` is the remote address of an incoming connection.
@@ -171,6 +179,9 @@ impl AddressBook {
         if known.announced == to.address {
             known.is_announced_unreachable = !is_reached;
             known.working = known.working.filter(|_| !is_reached);
+            if is_reached {
+                drop(self.paths.preferred.send((to.node, to.address)));
+            }
         }
     }
 
@@ -180,6 +191,10 @@ impl AddressBook {
         failures.insert(node, FailedDial { tried, at: now });
         // The map needs a bound, because any host on the LAN can announce node ids over mDNS.
         evict_oldest(failures, |failure| failure.at);
+    }
+
+    pub(crate) fn own_node(&self) -> Option<NodeId> {
+        self.book().own.as_ref().map(|(node, _)| *node)
     }
 
     /// Returns whether a dial would reach this member itself instead of the peer.
@@ -204,6 +219,10 @@ impl Book {
     fn learn(&mut self, member: &MemberState) -> &mut PeerAddresses {
         evict_oldest(&mut self.members, |(update, _)| *update);
         self.updates += 1;
+        let is_local = self.own.as_ref().is_some_and(|(_, own)| {
+            let is_neighbour = |own: &SocketAddr| own.ip() == member.address.ip() && *own != member.address;
+            !member.address.ip().is_loopback() && own.iter().any(is_neighbour)
+        });
         let new = || PeerAddresses::new(member.address);
         let (update, known) = self.members.entry(member.node).or_insert_with(|| (0, new()));
         *update = self.updates;
@@ -211,7 +230,9 @@ impl Book {
             // The member has moved, so earlier results are stale.
             *known = new();
         }
-        known.offered = member.all_addresses().skip(1).collect();
+        // Members of one machine keep each other when it loses its address.
+        let loopback = is_local.then_some((Ipv4Addr::LOCALHOST, member.address.port()).into());
+        known.offered = loopback.into_iter().chain(member.all_addresses().skip(1)).collect();
         known
     }
 }
@@ -280,6 +301,18 @@ mod tests {
         restarted.record_success(weld(LAN));
         assert_eq!(restarted.detour(weld(CAMERA)), Some(at(LAN)));
         assert_eq!(restarted.candidates(Destination { node: PRESS, address: at(CAMERA) }), [at(CAMERA)]);
+    }
+
+    #[test]
+    fn a_member_of_this_machine_is_also_dialled_on_loopback_and_this_member_never() {
+        let book = AddressBook::default();
+        book.set_own(&member(PRESS, &[LAN]));
+        assert_eq!(book.candidates(weld(LAN)), []);
+        book.learn(&member(WELD, &["10.0.0.2:7500"]));
+
+        let restarted = AddressBook::default();
+        restarted.import(book.export());
+        assert_eq!(restarted.candidates(weld("10.0.0.2:7500")), ["10.0.0.2:7500", "127.0.0.1:7500"].map(at));
     }
 
     #[test]

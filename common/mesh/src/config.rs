@@ -72,6 +72,10 @@ pub(crate) const CONNECTION_WINDOW: u32 = 32 << 20;
 /// flow-control credit, so the window starts small and is raised afterwards.
 const UNAUTHENTICATED_WINDOW: u32 = 64 << 10;
 
+/// The send window of a relayed connection. Its circuit never drops a packet, so nothing else keeps the hub's queues
+/// short.
+const CIRCUIT_SEND_WINDOW: u64 = 256 << 10;
+
 /// Size of a connection's send and receive buffers for gossip datagrams.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
@@ -226,6 +230,17 @@ impl MeshConfig {
 
     /// Builds quinn's transport config, which clients and servers share.
     pub(crate) fn transport(&self, flow: Flow) -> Arc<TransportConfig> {
+        Arc::new(self.transport_config(flow))
+    }
+
+    /// Builds the transport config of a relayed connection.
+    pub(crate) fn circuit_transport(&self) -> Arc<TransportConfig> {
+        let mut transport = self.transport_config(Flow::Paced);
+        transport.send_window(CIRCUIT_SEND_WINDOW).mtu_discovery_config(None);
+        Arc::new(transport)
+    }
+
+    fn transport_config(&self, flow: Flow) -> TransportConfig {
         let stream_window = if flow == Flow::Paced { PACED_STREAM_WINDOW } else { STREAM_WINDOW };
         let mut transport = TransportConfig::default();
         let mut mtu = MtuDiscoveryConfig::default();
@@ -249,6 +264,6 @@ impl MeshConfig {
             .ack_frequency_config(None)
             .enable_segmentation_offload(true)
             .mtu_discovery_config(Some(mtu));
-        Arc::new(transport)
+        transport
     }
 }

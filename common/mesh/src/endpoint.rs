@@ -94,8 +94,8 @@ pub(crate) fn server_config(
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(tls));
     server
         .transport_config(config.transport(Flow::Free))
-        // A member whose address changes is redialled.
-        .migration(false)
+        // A NAT may give a peer another port at any time.
+        .migration(true)
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BYTES_MAX)
         .incoming_buffer_size_total(INCOMING_BYTES_TOTAL_MAX);

@@ -4,28 +4,33 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::SystemTime,
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use lineside_certs::PeerIdentity;
 use lineside_wire::{
     ClusterId, Empty, FRAME_HEAD_BYTES, FrameHead, Greeting, Limits, NodeId, PROTOCOL_VERSION,
     PayloadBuilder, Role,
 };
+use tokio::sync::mpsc;
 
 use crate::{
     Incoming, MeshConfig, Presence, Served, Service,
     budget::{ByteCount, PayloadBudget},
     frames::Frame,
+    path::{self, circuit},
     serve::{Dispatcher, ServeContext},
 };
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 
-/// Dispatches `bytes` as the frames of a stream opened by a gateway.
+/// Dispatches `bytes` as the frames of a stream opened by a gateway, and reads them as the packets of a circuit.
 pub fn serve(mut bytes: &[u8]) {
+    let (packets, _unread) = mpsc::channel(bytes.len() + 1);
+    drop(circuit::read_packets(bytes, packets).now_or_never());
     let limits = Limits::default().without_answers();
     let mut dispatcher = Dispatcher::new(Arc::new(serve_context())).0;
     while let Some((head, rest)) = bytes.split_first_chunk::<FRAME_HEAD_BYTES>() {
@@ -55,7 +60,10 @@ fn serve_context() -> ServeContext {
         config: Arc::new(MeshConfig::dialling()),
         peer: Arc::new(peer),
         remote: ([127, 0, 0, 1], 1).into(),
+        caller: Weak::new(),
+        is_relayed: false,
         service: Arc::new(Stub),
+        serve_path: path::serve,
         presence: Arc::new(Stub),
         greeted: AtomicBool::new(true),
         unwritten: ByteCount::default(),

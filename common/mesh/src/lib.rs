@@ -34,6 +34,8 @@
 //!   its rate from their acknowledgements, and rejects what would be late. The receiver paces model transfers.
 //! - **Happy Eyeballs** (RFC 8305). A member's addresses are dialled 250 ms apart. They are ordered by past success
 //!   rather than by address family, and the losing dials are not cancelled.
+//! - **Reverse connections and relays.** A member that cannot be dialled is called over a connection that it keeps
+//!   open. Where neither side can dial, a third member relays their packets, as libp2p's circuit relay does.
 //! - **Single flight with exponential backoff.** Concurrent dials to one target are coalesced. The backoff has no
 //!   jitter, and a dial during it fails at once instead of waiting.
 //! - **Dead peer detection.** QUIC by itself waits for the idle timeout. Here an ICMP "port unreachable" also closes a
@@ -65,6 +67,8 @@ mod items;
 mod link;
 mod mesh;
 mod panics;
+mod path;
+mod path_state;
 mod peer;
 mod peer_certificate;
 mod port_probe;
@@ -91,6 +95,7 @@ pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
 pub use items::{Item, joined_payloads};
 pub use link::{Demand, Forecast, Link, LinkReport, LinkStatistics, Links, sender::Transfer};
 pub use mesh::{ConnectionInfo, Mesh, Met, Path};
+pub use path_state::PathKind;
 pub use peer::partial::PartialCall;
 pub use presence::Presence;
 pub use service::{Cancelled, Incoming, NotSent, Responder, Served, Service};

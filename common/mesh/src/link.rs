@@ -30,6 +30,7 @@ use lineside_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::PathKind;
 pub use demand::{Demand, Forecast};
 use pacer::Pacer;
 use queue::{Decision, Queue, Ticket};
@@ -103,6 +104,12 @@ pub struct LinkStatistics {
     pub queued_bytes: u64,
     /// The calls that were not sent because they would have been late.
     pub rejections: u64,
+    /// The path that calls to that member take. `None` from an earlier release.
+    #[serde(default)]
+    pub path: Option<PathKind>,
+    /// The member that relays them, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hub: Option<NodeId>,
 }
 
 impl LinkStatistics {
@@ -185,6 +192,8 @@ impl Link {
             bytes_per_second: rate.map(|rate| rate.0),
             queued_bytes: queue.unsent() as u64,
             rejections: *rejections,
+            path: None,
+            hub: None,
         }
     }
 

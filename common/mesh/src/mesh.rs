@@ -7,6 +7,7 @@ pub(crate) mod secondary_endpoint;
 pub(crate) mod tls_config;
 
 use std::{
+    convert::Infallible,
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
@@ -15,7 +16,7 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures_util::{Stream, TryFutureExt, future::join_all};
-use lineside_certs::{Credentials, PeerIdentity};
+use lineside_certs::{Credentials, PeerIdentity, Refusal};
 use lineside_wire::{Greeting, NodeId, method};
 use quinn::{Endpoint, VarInt};
 use tokio::{sync::watch, time::timeout};
@@ -27,19 +28,22 @@ use tracing::debug;
 
 use crate::{
     AddressBook, BindError, CallFailure, CloseCode, Destination, DialError, Enrolment, Item, MeshConfig,
-    Outbound, Reply, Service, Tunnel,
+    Outbound, Refuser, Reply, Service, Tunnel,
     budget::PayloadBudgets,
     config::{Flow, SHARED_STREAM_BYTES_MAX},
     dial::Dials,
     endpoint,
     items::ItemReader,
     link::{Demand, sender::Transfer},
+    path,
+    path_state::may_be_relayed,
     peer::{Peer, PeerContext, partial::PartialCall},
     presence::Presence,
     sentinel_timer,
     signs::Signs,
     table::Table,
 };
+use accept::Admission;
 use closed_ports::ClosedPorts;
 use secondary_endpoint::SecondaryEndpoint;
 use tls_config::DialConfig;
@@ -62,6 +66,8 @@ pub(crate) struct Inner {
     pub(crate) tasks: TaskTracker,
     pub(crate) closing: CancellationToken,
     pub(crate) dials: Dials,
+    pub(crate) relayed_dials: Dials,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) closed_ports: ClosedPorts,
     /// The config for new outgoing connections.
     pub(crate) dial_config: ArcSwap<DialConfig>,
@@ -157,10 +163,20 @@ impl Mesh {
         let listens = config.listen.is_some();
         let mesh = Self(Arc::new(Inner {
             endpoint,
-            context: PeerContext { config, credentials, presence, service, budgets, flow },
+            context: PeerContext {
+                config,
+                credentials,
+                presence,
+                service,
+                serve_path: path::serve,
+                budgets,
+                flow,
+            },
             table: Table::default(),
             tasks: TaskTracker::new(),
             dials: Dials::default(),
+            relayed_dials: Dials::default(),
+            admission: Arc::default(),
             closed_ports: ClosedPorts::default(),
             dial_config: ArcSwap::from_pointee(dial_config),
             large_mtu_config: ArcSwapOption::new(large_mtu_config),
@@ -180,6 +196,7 @@ impl Mesh {
         ));
         mesh.0.tasks.spawn(sentinel_timer::run(mesh.0.closing.clone()));
         if listens {
+            mesh.0.paths().set_listener(&mesh.0);
             mesh.0.tasks.spawn(accept::run(Arc::clone(&mesh.0)));
         } else {
             mesh.0.tasks.spawn(closed_ports::dispatch(
@@ -223,7 +240,19 @@ impl Mesh {
         if SHARED_STREAM_BYTES_MAX < call.payload.length() {
             return Box::pin(self.call_large(to, call)).await;
         }
-        self.peer(to).await?.call(call).await
+        self.peer(to, call.method).await?.call(call).await
+    }
+
+    /// Makes a small call like [`Self::call`], but never through a hub.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    pub async fn call_direct<P: serde::Serialize>(
+        &self,
+        to: Destination,
+        call: Outbound<P>,
+    ) -> Result<Reply, CallFailure> {
+        self.route(to, false).await?.call(call).await
     }
 
     async fn call_large<P: serde::Serialize>(
@@ -233,7 +262,7 @@ impl Mesh {
     ) -> Result<Reply, CallFailure> {
         // Its receiver sets the pace, so in the link's queue it would only hold up others.
         if flow_of(call.method) == Flow::Paced {
-            return self.peer_for_large(to, Flow::Paced).await?.call(call).await;
+            return self.peer_for_large(to, call.method).await?.call(call).await;
         }
         let demand = Demand { bytes: call.payload.length(), ..Demand::default() };
         self.call_queued(to, call, Transfer::new(demand)).await
@@ -253,9 +282,9 @@ impl Mesh {
         // no small call. A part must not wait behind them there.
         let is_apart = transfer.demand.has_large_payload() || !transfer.demand.is_line;
         let peer = if is_apart && self.0.context.config.large_apart {
-            self.peer_for_large(to, Flow::Free).await?
+            self.peer_for_large(to, call.method).await?
         } else {
-            self.peer(to).await?
+            self.peer(to, call.method).await?
         };
         peer.call_queued(call, transfer).await
     }
@@ -269,7 +298,11 @@ impl Mesh {
         call: Outbound<P>,
     ) -> Option<PartialCall> {
         let is_apart = self.0.context.config.large_apart;
-        let peer = if is_apart { self.peer_for_large(to, Flow::Free).await } else { self.peer(to).await };
+        let peer = if is_apart {
+            self.peer_for_large(to, call.method).await
+        } else {
+            self.peer(to, call.method).await
+        };
         PartialCall::open(&peer.ok()?, call).await
     }
 
@@ -284,7 +317,7 @@ impl Mesh {
         method: &'static str,
         params: &P,
     ) -> Result<(), CallFailure> {
-        self.peer(to).await?.notify(method, params).await
+        self.peer(to, method).await?.notify(method, params).await
     }
 
     /// Makes a call with a streaming response, on a dedicated QUIC stream. The stream ends after the first error.
@@ -300,7 +333,7 @@ impl Mesh {
         call: Outbound<P>,
     ) -> impl Stream<Item = Result<Item, CallFailure>> + Send + use<P> {
         let mesh = self.clone();
-        let items = async move { mesh.peer(to).await?.call_streaming(call).await };
+        let items = async move { mesh.peer(to, call.method).await?.call_streaming(call).await };
         items.map_ok(ItemReader::into_stream).try_flatten_stream()
     }
 
@@ -311,8 +344,7 @@ impl Mesh {
         call: Outbound<P>,
     ) -> impl Stream<Item = Result<Item, CallFailure>> + Send + use<P> {
         let mesh = self.clone();
-        let items =
-            async move { mesh.peer_for_large(to, flow_of(call.method)).await?.call_streaming(call).await };
+        let items = async move { mesh.peer_for_large(to, call.method).await?.call_streaming(call).await };
         items.map_ok(ItemReader::into_stream).try_flatten_stream()
     }
 
@@ -336,40 +368,42 @@ impl Mesh {
             return Err(CallFailure::Unreachable { node: to.node, error });
         };
         let method = call.method;
-        let opened = secondary.peer(to).await?.tunnel(call).await;
+        let opened = secondary.peer(to, method).await?.tunnel(call).await;
         opened.map_err(|failure| failure.with_upgrade_hint(method))
     }
 
     /// Returns the connection for large calls, falling back to the primary one if it cannot be established.
-    async fn peer_for_large(&self, to: Destination, flow: Flow) -> Result<Arc<Peer>, CallFailure> {
+    async fn peer_for_large(&self, to: Destination, method: &str) -> Result<Arc<Peer>, CallFailure> {
+        let flow = flow_of(method);
         let endpoint = if flow == Flow::Paced { &self.0.paced } else { &self.0.large };
         let context = &self.0.context;
-        if let Some(large) = endpoint.get_or_open(context, context.config.for_large(), flow)
-            && let Ok(peer) = large.peer(to).await
+        // A command's secondary endpoints have no connection to a hub.
+        if self.0.hub(to.node).is_none()
+            && let Some(large) = endpoint.get_or_open(context, context.config.for_large(), flow)
+            && let Ok(peer) = large.peer(to, method).await
         {
             return Ok(peer);
         }
-        self.peer(to).await
+        self.peer(to, method).await
     }
 
-    /// Returns an existing connection, or dials one.
-    async fn peer(&self, to: Destination) -> Result<Arc<Peer>, CallFailure> {
+    /// Returns a connection that carries `method`, and opens one if necessary.
+    async fn peer(&self, to: Destination, method: &str) -> Result<Arc<Peer>, CallFailure> {
         match self.0.table.find(to.node) {
             Some(peer) => Ok(peer),
-            None => Box::pin(self.dial(to))
-                .await
-                .map_err(|error| CallFailure::Unreachable { node: to.node, error }),
+            None => Box::pin(self.route(to, may_be_relayed(method))).await,
         }
     }
 
-    /// Dials for a call, failing fast if the peer's port is still closed.
-    async fn dial(&self, to: Destination) -> Result<Arc<Peer>, DialError> {
-        tokio::select! {
+    /// Finds a path for a call, failing fast if the peer's port is still closed.
+    async fn route(&self, to: Destination, may_relay: bool) -> Result<Arc<Peer>, CallFailure> {
+        let connected = tokio::select! {
             // The dial starts first and runs in its own task, so a forged ICMP report cannot prevent the connection.
             biased;
-            connected = Inner::connect(&self.0, to) => connected,
+            connected = self.0.route(to, may_relay) => connected,
             refused = self.0.closed_ports.until_refused(to) => Err(refused),
-        }
+        };
+        connected.map_err(|error| CallFailure::Unreachable { node: to.node, error })
     }
 
     /// Connects to `address` and exchanges greetings. Reuses an existing connection.
@@ -378,11 +412,15 @@ impl Mesh {
     /// The dial failed, or reached a node other than `expect`.
     pub async fn greet(&self, address: SocketAddr, expect: Option<NodeId>) -> Result<Met, DialError> {
         let known = match expect {
-            Some(node) => self.0.table.find(node),
+            Some(node) => self.0.table.find(node).or_else(|| self.0.table.find_relayed(node)),
             None => self.0.table.find_at(address),
         };
         let peer = match (known.filter(|peer| peer.greeting().is_some()), expect) {
             (Some(peer), _) => peer,
+            // Its replacement often has its address, and would log each failed handshake.
+            (None, Some(node)) if self.0.context.credentials.identity().trust().has_revoked(node) => {
+                return Err(DialError::Refused { address, by: Refuser::Us, refusal: Refusal::Revoked });
+            }
             (None, Some(node)) => self.0.connect(Destination { node, address }).await?,
             (None, None) => {
                 let peer = self.0.connect_at(address, None).await?;
@@ -403,16 +441,33 @@ impl Mesh {
         self.addresses().record_test(to, is_reached);
     }
 
+    /// Tests the paths to the other members, and has those that cannot be dialled keep a connection open. Never
+    /// returns. `members` lists the live ones, each with its epoch. The results are in the [`AddressBook`].
+    pub async fn watch_paths(&self, members: impl Fn() -> Vec<(Destination, u64)>) -> Infallible {
+        self.0.watch_paths(members).await
+    }
+
+    /// Returns the member that relays this endpoint's calls to another one, if they are relayed.
+    #[must_use]
+    pub fn hub(&self, node: NodeId) -> Option<NodeId> {
+        self.0.hub(node)
+    }
+
     /// Returns the endpoint's address book.
     #[must_use]
     pub fn addresses(&self) -> &AddressBook {
         &self.0.context.config.addresses
     }
 
-    /// Returns the paths of all open connections to members.
+    /// Returns the paths of all open, direct connections to members.
     #[must_use]
     pub fn paths(&self) -> Vec<Path> {
-        let members = self.0.table.all().into_iter().filter(|peer| peer.is_open() && peer.is_member());
+        let members = self
+            .0
+            .table
+            .all()
+            .into_iter()
+            .filter(|peer| peer.is_open() && peer.is_member() && peer.hub.is_none());
         let path = |peer: Arc<Peer>| Path {
             node: peer.identity.node,
             remote: peer.remote.ip(),
@@ -434,7 +489,7 @@ impl Mesh {
         }
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
-            if let Ok(peer) = Inner::connect(&inner, to).await {
+            if let Ok(peer) = inner.route(to, true).await {
                 peer.send_gossip(packet);
             }
         });
@@ -443,7 +498,7 @@ impl Mesh {
     /// Returns the statistics of the newest open connection to a member.
     #[must_use]
     pub fn connected(&self, node: NodeId) -> Option<ConnectionInfo> {
-        let peer = self.0.table.find_any(node)?;
+        let peer = self.0.table.to(node).pop()?;
         let stats = peer.connection.stats();
         Some(ConnectionInfo {
             remote: peer.remote,
@@ -459,7 +514,10 @@ impl Mesh {
     pub fn signs(&self, node: NodeId) -> Option<Signs> {
         let large = self.0.large.get().and_then(|mesh| mesh.0.table.signs(node));
         let small = self.0.table.signs(node);
-        small.into_iter().chain(large).reduce(Signs::merge)
+        let inbound = || {
+            self.0.paths().listener().filter(|listener| listener.table.has_inbound(node))?.table.signs(node)
+        };
+        small.into_iter().chain(large).reduce(Signs::merge).or_else(inbound)
     }
 
     /// Returns the keep-alive interval. A live peer is silent for at most this long, plus one RTT.

@@ -15,10 +15,10 @@ use std::{
 
 use bytes::Bytes;
 use lineside_certs::{Credentials, PeerIdentity, Refusal};
-use lineside_wire::{EncodedFrame, Fault, FaultCode, Greeting, RequestId};
+use lineside_wire::{CancelParams, EncodedFrame, Fault, FaultCode, Greeting, NodeId, RequestId, method};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::{
-    sync::OnceCell,
+    sync::{OnceCell, broadcast::error::RecvError},
     task::{JoinError, JoinSet},
     time::sleep,
 };
@@ -38,7 +38,7 @@ use crate::{
     panics,
     peer_certificate::peer_chain,
     port_probe::{self, Gone},
-    serve::ServeContext,
+    serve::{ServeContext, ServePath},
     shared_stream::{SharedStream, TransportError},
     trust_watch::{TrustAction, TrustWatch},
 };
@@ -47,7 +47,12 @@ use crate::{
 pub(crate) struct Peer {
     pub(crate) identity: Arc<PeerIdentity>,
     pub(crate) connection: Connection,
+    /// The address at the handshake. Of a relayed connection, it is only for logs.
     pub(crate) remote: SocketAddr,
+    /// The member that relays this connection, if it is not direct.
+    pub(crate) hub: Option<NodeId>,
+    /// Whether the peer keeps this connection open because it cannot be dialled. All endpoints then call over it.
+    pub(crate) is_inbound_path: AtomicBool,
     config: Arc<MeshConfig>,
     shared: SharedStream,
     link: Arc<Link>,
@@ -57,7 +62,7 @@ pub(crate) struct Peer {
     inflow: Option<Inflow>,
     /// The peer's greeting, set once the connection is established.
     greeting: OnceLock<Greeting>,
-    /// Whether the connection is draining, because it is unused or a certificate expires soon.
+    /// Whether the connection is draining, because it is unused or superseded, or a certificate expires soon.
     retired: AtomicBool,
     /// Whether the connection ended because the peer's port was closed.
     port_closed: AtomicBool,
@@ -125,6 +130,7 @@ pub(crate) struct PeerContext {
     pub(crate) credentials: Credentials,
     pub(crate) presence: Arc<dyn Presence>,
     pub(crate) service: Arc<dyn Service>,
+    pub(crate) serve_path: ServePath,
     pub(crate) budgets: PayloadBudgets,
     /// Of the connections that the endpoint dials.
     pub(crate) flow: Flow,
@@ -141,6 +147,7 @@ impl Peer {
         context: &PeerContext,
         connection: Connection,
         identity: PeerIdentity,
+        hub: Option<NodeId>,
         own_not_after: SystemTime,
         on_greeting: OnGreeting,
     ) -> Result<(Arc<Self>, impl Future<Output = ConnectionError> + Send + 'static), ConnectionError> {
@@ -165,6 +172,8 @@ impl Peer {
             identity,
             connection: connection.clone(),
             remote,
+            hub,
+            is_inbound_path: AtomicBool::new(false),
             config: Arc::clone(&context.config),
             shared: SharedStream::new(send),
             greeting: OnceLock::new(),
@@ -217,7 +226,7 @@ impl Peer {
 
     /// Resolves when `port_probe` or `closed_port` declares the peer dead.
     async fn until_gone(&self) -> Gone {
-        let has_icmp = self.config.listen.is_none();
+        let has_icmp = !self.is_of_listener() && self.hub.is_none();
         let listens = || self.listens();
         let is_gossip_only = self.is_gossip_only();
         tokio::select! {
@@ -255,7 +264,10 @@ impl Peer {
             config: Arc::clone(&context.config),
             peer: Arc::clone(&self.identity),
             remote: self.remote,
+            caller: Arc::downgrade(self),
+            is_relayed: self.hub.is_some(),
             service: Arc::clone(&context.service),
+            serve_path: context.serve_path,
             presence: Arc::clone(&context.presence),
             // A dialled peer is authenticated, and calls back only after accepting our `hello`. Its first call may
             // overtake the `hello` response, which is on another stream.
@@ -288,9 +300,25 @@ impl Peer {
 
     /// Returns whether the peer listens on the remote address: it was dialled there, or it announces that port. The IP
     /// address is not compared, because it may be that of any interface.
-    fn listens(&self) -> bool {
+    pub(crate) fn listens(&self) -> bool {
         let announced_port = || self.greeting()?.member.as_ref().map(|member| member.address.port());
-        self.connection.side().is_client() || announced_port() == Some(self.remote.port())
+        self.hub.is_none()
+            && (self.connection.side().is_client() || announced_port() == Some(self.remote.port()))
+    }
+
+    /// Returns whether this is a direct connection with `address`.
+    pub(crate) fn is_at(&self, address: SocketAddr) -> bool {
+        self.hub.is_none() && self.remote == address
+    }
+
+    /// Returns whether the connection belongs to this process's listening endpoint.
+    pub(crate) fn is_of_listener(&self) -> bool {
+        self.config.listen.is_some()
+    }
+
+    /// Returns whether the peer is a program on this machine, and not a member.
+    pub(crate) fn is_local_command(&self) -> bool {
+        !self.is_member() && !is_remote(&self.connection)
     }
 
     /// Stores the peer's first greeting. Returns `false` if there already is one.
@@ -308,23 +336,45 @@ impl Peer {
         Timing::default().keep_alive < self.config.timing.keep_alive
     }
 
-    /// Retires an outgoing connection after `unused_max` without calls, and resolves once it has drained.
+    /// Retires a connection that is idle or superseded, and resolves once it has drained.
     async fn until_unused(&self) {
         let unused_max = self.config.unused_max.filter(|_| self.connection.side().is_client());
-        let Some(unused_max) = unused_max else { return std::future::pending().await };
-        let mut started = self.shared.calls_started();
-        loop {
-            sleep(unused_max).await;
-            let before = std::mem::replace(&mut started, self.shared.calls_started());
-            if before == started && !self.has_calls() {
-                break;
-            }
+        tokio::select! {
+            () = self.until_idle(unused_max.unwrap_or_default()), if unused_max.is_some() => {}
+            () = self.until_better_address(), if !self.is_of_listener() => {}
+            () = self.signals.retire.notified() => {}
         }
         self.retired.store(true, Ordering::Release);
         loop {
             sleep(UNUSED_GRACE).await;
             if !self.has_calls() {
                 return;
+            }
+        }
+    }
+
+    async fn until_idle(&self, unused_max: Duration) {
+        let mut started = self.shared.calls_started();
+        loop {
+            sleep(unused_max).await;
+            let before = std::mem::replace(&mut started, self.shared.calls_started());
+            if before == started && !self.has_calls() {
+                return;
+            }
+        }
+    }
+
+    /// Resolves when the peer's announced address works, and this connection uses another. Steady calls would
+    /// otherwise stay on a fallback network.
+    async fn until_better_address(&self) {
+        let mut preferred = self.config.addresses.paths().preferred.subscribe();
+        loop {
+            match preferred.recv().await {
+                Ok((node, address)) if node == self.identity.node && canonical(address) != self.remote => {
+                    return;
+                }
+                Ok(_) | Err(RecvError::Lagged(_)) => {}
+                Err(RecvError::Closed) => std::future::pending().await,
             }
         }
     }
@@ -357,6 +407,11 @@ impl Peer {
         if let Err(error) = self.connection.send_datagram(packet) {
             trace!(peer = %self.identity.node, %error, "gossip not sent");
         }
+    }
+
+    /// Sends a packet that must be acknowledged. No call has this id, so peers of every release ignore it.
+    pub(crate) async fn send_noop(&self) {
+        drop(self.notify(method::CANCEL, &CancelParams { id: RequestId(0) }).await);
     }
 
     /// Converts a transport error, adding whether the peer's process is known to have exited.

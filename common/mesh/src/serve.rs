@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -37,6 +37,8 @@ use crate::{
         receiver::Inflow,
         sender::{Direction, Sender, Transfer},
     },
+    path_state::{self, Paths},
+    peer::Peer,
     service::Outgoing,
 };
 
@@ -65,12 +67,18 @@ const READ_BATCH_MAX: usize = WRITE_BATCH_MAX;
 /// The retry delay for a request that is rejected as busy.
 const BUSY_RETRY_MS: u64 = 50;
 
+/// Serves a method for paths, given the caller's connection if that is still open.
+pub(crate) type ServePath = fn(&Paths, Option<Arc<Peer>>, Incoming) -> Served;
+
 /// The state that all incoming streams of a connection share.
 pub(crate) struct ServeContext {
     pub(crate) config: Arc<MeshConfig>,
     pub(crate) peer: Arc<PeerIdentity>,
     pub(crate) remote: SocketAddr,
+    pub(crate) caller: Weak<Peer>,
+    pub(crate) is_relayed: bool,
     pub(crate) service: Arc<dyn Service>,
+    pub(crate) serve_path: ServePath,
     pub(crate) presence: Arc<dyn Presence>,
     /// Whether methods other than `hello` are served: after the peer's `hello`, or always on an outgoing connection.
     pub(crate) greeted: AtomicBool,
@@ -367,7 +375,7 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that the id is unused, that `hello` is complete, and that the peer's role may call the method.
+    /// Checks that the id is unused, that `hello` is complete, and that the peer's role and path allow the method.
     fn admit(&self, id: RequestId, method: &str) -> Result<(), Fault> {
         let connection = &self.connection;
         if self.pending.calls.contains_key(&id) {
@@ -379,6 +387,10 @@ impl Dispatcher {
                 FaultCode::InvalidRequest,
                 "the first call of a connection must be hello",
             ));
+        }
+        if connection.is_relayed && !path_state::may_be_relayed(method) {
+            let text = format!("{method} needs a direct connection, and this one is relayed");
+            return Err(Fault::new(FaultCode::PermissionDenied, text));
         }
         if roles::may(connection.peer.role, method) {
             Ok(())
@@ -396,13 +408,15 @@ impl Dispatcher {
         context: CallContext,
         params: Bytes,
         payload: Bytes,
-        reply: Responder,
+        mut reply: Responder,
     ) -> Option<BoxFuture<'static, ()>> {
+        let connection = &self.connection;
+        reply.is_relayed = connection.is_relayed;
         let arrived = Instant::now();
         let deadline = context.timeout_us.and_then(|us| arrived.checked_add(Duration::from_micros(us)));
         let cancelled = reply.cancelled();
         let call = Incoming {
-            peer: Arc::clone(&self.connection.peer),
+            peer: Arc::clone(&connection.peer),
             method: method.to_owned(),
             context,
             deadline,
@@ -411,7 +425,12 @@ impl Dispatcher {
             payload,
             reply,
         };
-        match self.connection.service.serve(call) {
+        let served = if method.starts_with(path_state::METHOD_PREFIX) {
+            (connection.serve_path)(connection.config.addresses.paths(), connection.caller.upgrade(), call)
+        } else {
+            connection.service.serve(call)
+        };
+        match served {
             Served::Done => None,
             Served::Later(handler) => Some(Box::pin(async move {
                 tokio::select! {

@@ -68,6 +68,14 @@ pub struct Incoming {
     pub reply: Responder,
 }
 
+impl Incoming {
+    /// Returns whether the call has come through a hub, and not over a direct connection.
+    #[must_use]
+    pub const fn is_relayed(&self) -> bool {
+        self.reply.is_relayed
+    }
+}
+
 /// The cancellation token of a call.
 #[derive(Clone, Debug, Default)]
 pub struct Cancelled(Arc<CancelState>);
@@ -140,6 +148,7 @@ impl Cancelled {
 pub struct Responder {
     slot: Option<ResponseSlot>,
     cancelled: Cancelled,
+    pub(crate) is_relayed: bool,
 }
 
 /// A request's reserved slot in its stream's response queue.
@@ -194,11 +203,11 @@ impl Responder {
         unwritten: ByteCount,
     ) -> Self {
         let slot = ResponseSlot { id, permit, queue, limits, unwritten, items: None };
-        Self { slot: Some(slot), cancelled: Cancelled::default() }
+        Self { slot: Some(slot), cancelled: Cancelled::default(), is_relayed: false }
     }
 
     pub(crate) fn for_notification() -> Self {
-        Self { slot: None, cancelled: Cancelled::default() }
+        Self { slot: None, cancelled: Cancelled::default(), is_relayed: false }
     }
 
     /// Returns the call's cancellation token.

@@ -1,6 +1,10 @@
 //! The established connections, by node id. Reads are lock-free (read-copy-update).
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 use arc_swap::ArcSwap;
 use lineside_wire::{NodeId, Role};
@@ -24,15 +28,47 @@ type Snapshot = BTreeMap<NodeId, Vec<Arc<Peer>>>;
 pub(crate) struct Table(ArcSwap<Snapshot>);
 
 impl Table {
-    /// Returns the newest connection that accepts calls. Skips peers that greeted without member state, such as a
+    /// Returns the newest direct connection that accepts calls. Skips peers that greeted without member state, such as a
     /// command running with a member's identity, which must not receive the member's calls.
     pub(crate) fn find(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.0.load().get(&node)?.iter().rev().find(|peer| peer.accepts_calls()).cloned()
+        self.newest(node, |peer| peer.hub.is_none())
     }
 
-    /// Returns the newest open connection to a member, even if it is retired.
-    pub(crate) fn find_any(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.0.load().get(&node)?.iter().rev().find(|peer| peer.is_open() && peer.is_member()).cloned()
+    /// Returns the connection that an undialable member keeps open.
+    pub(crate) fn find_inbound(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.newest(node, |peer| peer.is_inbound_path.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether an undialable member keeps a connection open, even a retired one.
+    pub(crate) fn has_inbound(&self, node: NodeId) -> bool {
+        let is_inbound = |peer: &Arc<Peer>| peer.is_inbound_path.load(Ordering::Relaxed) && peer.is_open();
+        self.0.load().get(&node).is_some_and(|peers| peers.iter().any(is_inbound))
+    }
+
+    pub(crate) fn find_relayed(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.newest(node, |peer| peer.hub.is_some())
+    }
+
+    /// Returns a direct connection, preferring one to the member's listener. The others close when they are unused.
+    pub(crate) fn find_lasting(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.find_inbound(node).or_else(|| self.newest(node, Peer::listens)).or_else(|| self.find(node))
+    }
+
+    #[inline]
+    fn newest(&self, node: NodeId, fits: impl Fn(&Peer) -> bool) -> Option<Arc<Peer>> {
+        self.0.load().get(&node)?.iter().rev().find(|peer| fits(peer) && peer.accepts_calls()).cloned()
+    }
+
+    /// Returns the open connections to a member, even if they are retired or relayed.
+    pub(crate) fn to(&self, node: NodeId) -> Vec<Arc<Peer>> {
+        let snapshot = self.0.load();
+        snapshot
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .filter(|peer| peer.is_open() && peer.is_member())
+            .cloned()
+            .collect()
     }
 
     /// Returns a peer's packet counters, or `None` without a connection. A closed connection counts until its calls
@@ -54,13 +90,14 @@ impl Table {
     pub(crate) fn find_for(&self, to: Destination) -> Option<Arc<Peer>> {
         let snapshot = self.0.load();
         let peers = snapshot.get(&to.node)?;
-        let exact = peers.iter().rev().find(|p| p.remote == to.address && p.is_open() && p.is_member());
-        exact.cloned().or_else(|| self.find(to.node))
+        let exact =
+            peers.iter().rev().find(|peer| peer.is_at(to.address) && peer.is_open() && peer.is_member());
+        exact.cloned().or_else(|| self.find(to.node)).or_else(|| self.find_relayed(to.node))
     }
 
     /// Returns a connection to `address` that accepts calls, whatever its node id.
     pub(crate) fn find_at(&self, address: SocketAddr) -> Option<Arc<Peer>> {
-        self.0.load().values().flatten().find(|peer| peer.remote == address && peer.accepts_calls()).cloned()
+        self.0.load().values().flatten().find(|peer| peer.is_at(address) && peer.accepts_calls()).cloned()
     }
 
     /// Adds a connection, and closes the peer's oldest ones beyond its limit.

@@ -18,6 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{error::CloseCode, peer::OwnedCallGuard};
 
+/// A longer write is part of a bulk transfer. Gossip, handshakes and small calls take a few packets at most.
+const BULK_BYTES_MIN: usize = 4096;
+
 /// A bidirectional byte stream to a peer, like a TCP connection.
 ///
 /// QUIC flow control provides backpressure. Shutdown is a half-close, which delivers everything already written.
@@ -29,6 +32,7 @@ pub struct Tunnel {
     /// Bytes that were read together with the call's last frame.
     buffered: Bytes,
     is_finished: bool,
+    is_behind_calls: bool,
     /// Keeps the connection open on the dialling side.
     _open: Option<OwnedCallGuard>,
 }
@@ -40,7 +44,13 @@ impl Tunnel {
         (recv, buffered): (RecvStream, Bytes),
         open: Option<OwnedCallGuard>,
     ) -> Self {
-        Self { send, recv, buffered, is_finished: false, _open: open }
+        Self { send, recv, buffered, is_finished: false, is_behind_calls: false, _open: open }
+    }
+
+    /// Makes bulk transfers in this tunnel wait for all calls on its connection.
+    pub(crate) const fn behind_calls(mut self) -> Self {
+        self.is_behind_calls = true;
+        self
     }
 }
 
@@ -66,6 +76,10 @@ impl AsyncWrite for Tunnel {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if self.is_behind_calls {
+            // It fails only for a closed stream, which the write reports.
+            _ = self.send.set_priority(if bytes.len() < BULK_BYTES_MIN { 0 } else { i32::MIN });
+        }
         AsyncWrite::poll_write(Pin::new(&mut self.send), context, bytes)
     }
 

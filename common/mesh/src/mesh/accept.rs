@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use lineside_certs::{PeerIdentity, PeerIdentityError, Refusal};
+use lineside_certs::{PeerIdentity, PeerIdentityError, Refusal, roles};
 use lineside_wire::NodeId;
 use quinn::{Connection, ConnectionError, Incoming, VarInt, crypto::rustls::HandshakeData};
 use tokio::{sync::Notify, time::timeout};
@@ -42,13 +42,12 @@ pub(crate) async fn run(inner: Arc<Inner>) {
 /// Accepts connections until the endpoint closes, and spawns a task for each handshake.
 async fn accept(inner: Arc<Inner>) {
     let handshakes = Handshakes::default();
-    let admission = Arc::new(Admission::default());
     while let Some(incoming) = inner.endpoint.accept().await {
         let running = handshakes.running();
         let remote = incoming.remote_address();
         let validated = incoming.remote_address_validated().then(|| remote.ip());
         if !handshakes.has_capacity(validated) || inner.endpoint.open_connections() >= CONNECTIONS_MAX {
-            if let Some(times) = admission.overload_log.sample() {
+            if let Some(times) = inner.admission.overload_log.sample() {
                 let open = inner.endpoint.open_connections();
                 warn!(%remote, running, open, times, "connection rejected: too many at once");
             }
@@ -61,14 +60,12 @@ async fn accept(inner: Arc<Inner>) {
             drop(incoming.retry());
             continue;
         }
-        let task =
-            handshake(Arc::clone(&inner), incoming, handshakes.begin(validated), Arc::clone(&admission));
-        inner.tasks.spawn(task);
+        inner.tasks.spawn(handshake(Arc::clone(&inner), incoming, handshakes.begin(validated)));
     }
 }
 
 /// Takes one incoming connection through its handshake, authentication and `hello`.
-async fn handshake(inner: Arc<Inner>, incoming: Incoming, guard: HandshakeGuard, admission: Arc<Admission>) {
+async fn handshake(inner: Arc<Inner>, incoming: Incoming, guard: HandshakeGuard) {
     let remote = incoming.remote_address();
     let step_timeout = inner.context.config.timing.progress;
     let accepted = match (incoming.orig_dst_cid().len(), inner.large_mtu_config.load_full()) {
@@ -84,29 +81,46 @@ async fn handshake(inner: Arc<Inner>, incoming: Incoming, guard: HandshakeGuard,
     };
     let connection = match timeout(step_timeout, connecting).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return admission.log_failure(remote, &error),
+        Ok(Err(error)) => return inner.admission.log_failure(remote, &error),
         Err(_) => return debug!(%remote, "handshake timed out"),
     };
     drop(guard);
     if negotiated_alpn(&connection).as_deref() == Some(JOIN_ALPN) {
-        return Box::pin(admission.join_server.serve(&inner, connection)).await;
+        return Box::pin(inner.admission.join_server.serve(&inner, connection)).await;
     }
-    let Some(identity) = admission.authenticate(&inner, &connection) else { return };
-    let Some(pending) = admission.admit(&identity) else {
-        debug!(%remote, node = %identity.node, "connection rejected: too many pending hellos from this peer");
-        return connection
-            .close(VarInt::from(CloseCode::TooManyConnections), b"say hello on the others first");
-    };
-    // The timeout covers a peer that sends no `hello`, and one that grants no stream credit.
-    let greeted = timeout(step_timeout, await_hello(&inner, connection.clone(), identity));
-    let is_established = tokio::select! {
-        established = greeted => established.unwrap_or(false),
-        () = inner.closing.cancelled() => return,
-    };
-    drop(pending);
-    if !is_established && connection.close_reason().is_none() {
-        debug!(%remote, "hello timed out");
-        connection.close(VarInt::from(CloseCode::NoHello), b"NoHello");
+    inner.establish(connection, None).await;
+}
+
+impl Inner {
+    /// Authenticates an incoming connection and waits for its `hello`. Returns the peer's id once it is established.
+    pub(crate) async fn establish(
+        self: &Arc<Self>,
+        connection: Connection,
+        hub: Option<NodeId>,
+    ) -> Option<NodeId> {
+        let remote = connection.remote_address();
+        let identity = self.admission.authenticate(self, &connection)?;
+        let node = identity.node;
+        // An honest hub has checked this, but a hub must not be able to lend the right.
+        if hub.is_some() && !roles::may(identity.role, roles::PATH_RELAY) {
+            connection.close(VarInt::from(CloseCode::NotAMember), b"a client needs a direct connection");
+            return None;
+        }
+        let Some(pending) = self.admission.admit(&identity) else {
+            debug!(%remote, %node, "connection rejected: too many pending hellos from this peer");
+            connection.close(VarInt::from(CloseCode::TooManyConnections), b"say hello on the others first");
+            return None;
+        };
+        // The timeout covers a peer that sends no `hello`, and one that grants no stream credit.
+        let hello = await_hello(self, connection.clone(), identity, hub);
+        let greeted = self.closing.run_until_cancelled(timeout(self.context.config.timing.progress, hello));
+        let is_established = greeted.await?.unwrap_or(false);
+        drop(pending);
+        if !is_established && connection.close_reason().is_none() {
+            debug!(%remote, "hello timed out");
+            connection.close(VarInt::from(CloseCode::NoHello), b"NoHello");
+        }
+        is_established.then_some(node)
     }
 }
 
@@ -115,7 +129,12 @@ fn negotiated_alpn(connection: &Connection) -> Option<Vec<u8>> {
 }
 
 /// Starts the connection's driver and waits for the peer's `hello`. Returns `false` if the connection closes first.
-async fn await_hello(inner: &Arc<Inner>, connection: Connection, identity: PeerIdentity) -> bool {
+async fn await_hello(
+    inner: &Arc<Inner>,
+    connection: Connection,
+    identity: PeerIdentity,
+    hub: Option<NodeId>,
+) -> bool {
     let greeted = Arc::new(Notify::new());
     let notify = Arc::clone(&greeted);
     let on_greeting = inner.on_greeting();
@@ -124,7 +143,7 @@ async fn await_hello(inner: &Arc<Inner>, connection: Connection, identity: PeerI
         notify.notify_one();
     });
     let own_not_after = inner.context.credentials.identity().not_after();
-    let started = Peer::start(&inner.context, connection, identity, own_not_after, on_greeting).await;
+    let started = Peer::start(&inner.context, connection, identity, hub, own_not_after, on_greeting).await;
     let Ok((peer, driver)) = started else { return false };
     inner.supervise(&peer, driver);
     tokio::select! {
@@ -135,7 +154,7 @@ async fn await_hello(inner: &Arc<Inner>, connection: Connection, identity: PeerI
 
 /// Admission state for connections that are not yet established. Any host can connect, so memory and logs are bounded.
 #[derive(Default)]
-struct Admission {
+pub(crate) struct Admission {
     /// The number of authenticated connections that await `hello`, per peer.
     pending_hellos: Mutex<HashMap<NodeId, usize>>,
     /// Samples the warnings about rejected certificates.

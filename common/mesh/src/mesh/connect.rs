@@ -5,13 +5,14 @@ use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use lineside_certs::{PeerIdentity, Refusal, TrustDecision, server_name_of, server_name_of_any_member};
 use lineside_wire::{Greeting, NodeId, decode_part, method};
-use quinn::Connection;
+use quinn::{Connection, Endpoint};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, error, info};
 
 use crate::{
     CallFailure, CloseCode, Destination, DialError, Outbound, Refuser,
     config::{CLOSE_REASON_TIMEOUT, CONNECTION_ATTEMPT_DELAY},
+    dial::{Dials, Target},
     error::close_for,
     greeting,
     mesh::Inner,
@@ -27,7 +28,8 @@ impl Inner {
         let candidates = book.candidates(to);
         let mut remaining = candidates.iter().copied();
         let mut attempts = FuturesUnordered::new();
-        let mut preferred_error = DialError::Closed;
+        let reason = "this machine has that address itself".to_owned();
+        let mut preferred_error = DialError::Unreachable { address: to.address, reason };
         loop {
             if let Some(address) = remaining.next() {
                 attempts.push(self.connect_at(address, Some(to.node)).map(move |result| (address, result)));
@@ -51,30 +53,42 @@ impl Inner {
                 refusal: Refusal::Expired | Refusal::Revoked | Refusal::RetiredAuthority,
                 ..
             } => {}
+            _ if candidates.is_empty() => book.record_failure(to.node, vec![to.address], Instant::now()),
             _ => book.record_failure(to.node, candidates, Instant::now()),
         }
         Err(preferred_error)
     }
 
-    /// Awaits the dial in flight to `address`, or starts one. The dial continues even if all its callers are dropped.
+    /// Dials exactly `address`.
     pub(crate) async fn connect_at(
         self: &Arc<Self>,
         address: SocketAddr,
         expect: Option<NodeId>,
     ) -> Result<Arc<Peer>, DialError> {
+        let inner = Arc::clone(self);
+        let dial = async move { inner.dial(&inner.endpoint, address, expect, None).await };
+        self.single_flight(|inner| &inner.dials, (address, expect), dial).await
+    }
+
+    /// Awaits the dial in flight to `target`, or starts `dial`. That continues even if all its callers are dropped.
+    pub(crate) async fn single_flight(
+        self: &Arc<Self>,
+        dials: fn(&Self) -> &Dials,
+        target: Target,
+        dial: impl Future<Output = Result<Arc<Peer>, DialError>> + Send + 'static,
+    ) -> Result<Arc<Peer>, DialError> {
         if self.closing.is_cancelled() {
             return Err(DialError::Closed);
         }
-        let target = (address, expect);
-        let dial = self.dials.get_or_start(target, Instant::now(), || {
+        let dial = dials(self).get_or_start(target, Instant::now(), || {
             let inner = Arc::clone(self);
             let task = self.tasks.spawn(async move {
                 let timing = inner.context.config.timing;
-                let result = match timeout(timing.connect, inner.dial(address, expect)).await {
+                let result = match timeout(timing.connect, dial).await {
                     Ok(result) => result,
-                    Err(_) => Err(DialError::Timeout { address, within: timing.connect }),
+                    Err(_) => Err(DialError::Timeout { address: target.0, within: timing.connect }),
                 };
-                inner.dials.finish(target, result.is_err(), &timing, Instant::now());
+                dials(&inner).finish(target, result.is_err(), &timing, Instant::now());
                 result
             });
             async move { task.await.unwrap_or(Err(DialError::Closed)) }.boxed().shared()
@@ -82,11 +96,13 @@ impl Inner {
         dial.await
     }
 
-    /// Connects, authenticates the peer and exchanges greetings.
-    async fn dial(
+    /// Connects, authenticates the peer and exchanges greetings. With a `hub`, the endpoint is that of a circuit.
+    pub(crate) async fn dial(
         self: &Arc<Self>,
+        endpoint: &Endpoint,
         address: SocketAddr,
         expect: Option<NodeId>,
+        hub: Option<NodeId>,
     ) -> Result<Arc<Peer>, DialError> {
         let unreachable = |reason: String| DialError::Unreachable { address, reason };
         let within = self.context.config.timing.connect;
@@ -97,9 +113,12 @@ impl Inner {
             Some(node) => server_name_of(node, cluster),
             None => server_name_of_any_member(cluster),
         };
-        let connecting = self
-            .endpoint
-            .connect_with(dial_config.client.clone(), address, &server_name)
+        let mut client = dial_config.client.clone();
+        if hub.is_some() {
+            client.transport_config(self.context.config.circuit_transport());
+        }
+        let connecting = endpoint
+            .connect_with(client, address, &server_name)
             .map_err(|error| unreachable(error.to_string()))?;
         let connection = connecting.await.map_err(from_connection)?;
         let identity = identify(&connection).map_err(|error| DialError::NoIdentity { address, error })?;
@@ -119,7 +138,7 @@ impl Inner {
         };
         let own_not_after = dial_config.identity.not_after();
         let (peer, driver) =
-            Peer::start(&self.context, connection, identity, own_not_after, self.on_greeting())
+            Peer::start(&self.context, connection, identity, hub, own_not_after, self.on_greeting())
                 .await
                 .map_err(from_connection)
                 .inspect_err(note_revocation)?;
@@ -177,16 +196,17 @@ impl Inner {
     }
 
     /// Registers a connection on its first greeting. Later greetings have no effect.
-    fn register(&self, peer: &Arc<Peer>, greeting: &Greeting) {
+    fn register(self: &Arc<Self>, peer: &Arc<Peer>, greeting: &Greeting) {
         if !peer.set_greeting(greeting.clone()) {
             return;
         }
         if let Some(member) = &greeting.member {
-            let source = peer.connection.side().is_server().then_some(peer.remote);
+            let source = (peer.connection.side().is_server() && peer.hub.is_none()).then_some(peer.remote);
             self.context.config.addresses.record_greeting(member, source);
         }
         self.context.presence.met(&peer.identity, greeting, peer.remote);
         self.table.add(peer);
+        self.on_new_path(peer);
         if !peer.is_open() {
             // The connection closed before it was added, so its supervisor may have found nothing to remove.
             self.unregister(peer);

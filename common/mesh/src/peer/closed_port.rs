@@ -11,7 +11,7 @@
 
 use std::{future::pending, pin::pin, sync::atomic::Ordering, time::Duration};
 
-use lineside_wire::{CancelParams, Empty, RequestId, method};
+use lineside_wire::{Empty, method};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -40,11 +40,12 @@ const ELICIT_DELAY_MIN: Duration = Duration::from_millis(2);
 /// Maximum time without a new call before the first packet is sent to elicit a report.
 const ELICIT_DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// Wakes a connection's detector on an ICMP report or a new call.
+/// Wakes a connection's driver on an ICMP report, a new call, or a better connection.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
     pub(crate) report: Notify,
     pub(crate) call: Notify,
+    pub(crate) retire: Notify,
 }
 
 /// Resolves once the peer's port is reported closed during a call, and the peer does not respond to a ping.
@@ -103,8 +104,7 @@ async fn elicit_reports(peer: &Peer, keep_alive: Duration) {
             delay = match u32::try_from(peer.calls_started() - before).unwrap_or(u32::MAX) {
                 0 if !peer.has_calls() => break,
                 0 => {
-                    // The packet is a no-op: no call has this id, so peers of every release ignore the cancellation.
-                    drop(peer.notify(method::CANCEL, &CancelParams { id: RequestId(0) }).await);
+                    peer.send_noop().await;
                     delay * 3 / 2
                 }
                 started => (delay / started).clamp(ELICIT_DELAY_MIN, ELICIT_DELAY_MAX),
