@@ -6,7 +6,7 @@
 //!
 //! | Source | Without peers | With peers |
 //! |---|---|---|
-//! | Remembered member, seed | After 1, 2 and 5 s, then every 10 s | Every 60 s, if never reached |
+//! | Remembered member, seed | After 1, 2 and 5 s, then every 10 s | Every 60 s, while its member is not active |
 //! | mDNS hint | Exponential backoff from 5 to 60 s | The same |
 //!
 //! The source with the fewest dials in flight goes next, so a flood of forged hints cannot starve the other sources.
@@ -52,10 +52,9 @@ const DUPLICATE_INTERVAL: Duration = HINT_INTERVAL_MIN;
 /// Backoff for seeds and remembered members while this member has no peers.
 const ALONE_INTERVALS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(5), Duration::from_secs(10)];
-/// Retry interval for unreached seeds and remembered members once there are peers. These dials merge a split cluster.
+/// Retry interval for seeds and remembered members once there are peers. These dials merge a split cluster, also after
+/// gossip has forgotten the other side.
 const SLOW_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum attempts for a remembered member once there are peers, since it may be gone permanently.
-const SLOW_ATTEMPTS_MAX: u32 = 10;
 
 /// How long a candidate is skipped after an unexpected peer responded.
 const QUARANTINE: Duration = Duration::from_secs(60);
@@ -152,12 +151,10 @@ impl Candidate {
     /// Returns the delay between the last dial and the next, or `None` if there is no retry.
     fn interval(&self, alone: bool) -> Option<Duration> {
         let step = usize::try_from(self.attempts.saturating_sub(1)).unwrap_or(usize::MAX);
-        // Remembered members are retried like seeds, except for the limit on attempts.
         let seed_interval = match (self.seed || self.remembered, alone) {
             (false, _) => None,
             (true, true) => Some(ALONE_INTERVALS[step.min(ALONE_INTERVALS.len() - 1)]),
-            (true, false) if self.reached.is_some() => None,
-            (true, false) => (self.seed || self.attempts < SLOW_ATTEMPTS_MAX).then_some(SLOW_INTERVAL),
+            (true, false) => Some(SLOW_INTERVAL),
         };
         let hint_interval = (self.hinted || self.duplicate_until.is_some()).then(|| {
             if self.duplicate_until.is_some() && self.failures == 0 {

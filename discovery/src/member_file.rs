@@ -5,7 +5,7 @@
 //! ```text
 //! lineside members 2
 //! <node id> 10.0.0.7:7443 node press     was active or down: dialled, and marked down if it does not return
-//! <node id> 10.0.0.8:7443 left           left gracefully, or never sent its state: only dialled
+//! <node id> 10.0.0.8:7443 left           left gracefully, never sent its state, or was down for a day: only dialled
 //! 0000…0000 10.0.0.9:7443 left           this member, when it last had a peer
 //! ```
 
@@ -58,6 +58,10 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval if the members' models have changed, which is rare, and decides between 404 and 503 after a power cut.
 const MODELS_WRITE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Maximum members that are kept after gossip has forgotten them. Any one that is alive heals a partition, whereas each
+/// dead one delays the dials of a start.
+const FORGOTTEN_MAX: usize = 16;
+
 /// One member's line in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
@@ -88,7 +92,7 @@ pub(crate) struct MemberFile {
     written: Members,
     /// The list as it should be on disk.
     current: Members,
-    /// Members of the previous run that have not appeared in a view yet. They are kept until they do.
+    /// Members of the previous run, and forgotten ones. They are kept until they appear in a view.
     unseen: Members,
     /// The contents of the write in progress.
     writing: Option<Members>,
@@ -162,6 +166,7 @@ impl MemberFile {
     /// Updates the list from a view. A view without peers does not clear it.
     pub(crate) fn update(&mut self, view: &ClusterView) {
         self.unseen.retain(|node, _| !view.members.contains_key(node));
+        self.keep_forgotten(view);
         // Without a peer, the former address is still needed. It is in no view, so it stays among the unseen.
         let has_peer = view.active().any(|member| member.node != view.own);
         if let Some(own) = view.members.get(&view.own).filter(|own| has_peer && is_dialable(own.address)) {
@@ -176,6 +181,22 @@ impl MemberFile {
         let seen: Members = seen.chain(unseen).take(MEMBERS_MAX).collect();
         if seen.keys().any(|node| *node != OWN) {
             self.current = seen;
+        }
+    }
+
+    /// Keeps the addresses of the down members that `view` no longer lists.
+    fn keep_forgotten(&mut self, view: &ClusterView) {
+        for (node, entry) in &self.current {
+            if entry.expected.is_none() || view.members.contains_key(node) || self.unseen.contains_key(node) {
+                continue;
+            }
+            let kept =
+                || self.unseen.iter().filter(|(node, entry)| **node != OWN && entry.expected.is_none());
+            if let Some(&evicted) = kept().nth(FORGOTTEN_MAX - 1).map(|(node, _)| node) {
+                self.unseen.remove(&evicted);
+            }
+            self.unseen
+                .insert(*node, Entry { address: entry.address, expected: None, models: Models::new() });
         }
     }
 
@@ -289,6 +310,19 @@ mod tests {
         view::{Roster, SwimState},
     };
 
+    #[test]
+    fn members_that_gossip_has_forgotten_are_still_dialled_after_a_restart_up_to_a_limit() {
+        let (directory, now) = (tempfile::tempdir().unwrap(), Instant::now());
+        let mut member_file = MemberFile::open(directory.path());
+        let mut all = ClusterView::clone(&view(2..=40, now));
+        all.members.values_mut().for_each(|member| Arc::make_mut(member).state = Some(state_of(9, 1)));
+        member_file.update(&all);
+        member_file.update(&view([2], now));
+        member_file.begin_write(true, now).unwrap().run().unwrap();
+        let next = MemberFile::open(directory.path());
+        assert_eq!((next.addresses().count(), next.expected().len()), (1 + FORGOTTEN_MAX, 1));
+    }
+
     fn view(others: impl IntoIterator<Item = u8>, now: Instant) -> Arc<ClusterView> {
         let mut roster = Roster::new(CLUSTER, &state_of(1, 1), now);
         for n in others {
@@ -400,7 +434,8 @@ mod tests {
         assert_eq!((member_file.addresses().count(), expected(&member_file)[0].clone()), (3, weld.clone()));
         member_file.update(&view([2, 3, 4], now));
         member_file.update(&view([2, 3], now));
-        assert_eq!((member_file.addresses().count(), expected(&member_file)), (2, vec![weld]));
+        // The forgotten one is still dialled, but no longer expected.
+        assert_eq!((member_file.addresses().count(), expected(&member_file)), (3, vec![weld]));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod duplicates;
 mod health;
 mod rejoin;
+mod star;
 
 use std::{net::SocketAddr, time::Duration};
 

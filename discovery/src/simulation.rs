@@ -47,6 +47,17 @@ pub trait LinkFaults {
 
     /// Returns whether handshakes between the two machines currently fail, in either direction.
     fn is_cut(&self, a: u8, b: u8) -> bool;
+
+    /// Returns whether a firewall lets `from` open a connection to `to`. An open one carries packets both ways.
+    fn may_dial(&self, from: u8, to: u8) -> bool {
+        let _ = (from, to);
+        true
+    }
+
+    /// Returns whether machines relay for those that cannot dial each other, as the mesh does.
+    fn relays(&self) -> bool {
+        false
+    }
 }
 
 /// A message in flight between numbered machines. One with a `process` is dropped if that process has exited.

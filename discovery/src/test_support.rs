@@ -24,13 +24,23 @@ pub struct UniformFaults {
     loss: f64,
     /// The machines that are cut off from the rest.
     pub(crate) partitioned: BTreeSet<u8>,
+    /// The dials that a firewall blocks, from and to.
+    pub(crate) blocked: BTreeSet<(u8, u8)>,
+    pub(crate) relays: bool,
     /// Packets that were sent.
     pub(crate) sent: u64,
 }
 
 impl UniformFaults {
     pub(crate) fn new(seed: u64, loss: f64) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed), loss, partitioned: BTreeSet::new(), sent: 0 }
+        Self {
+            rng: StdRng::seed_from_u64(seed),
+            loss,
+            partitioned: BTreeSet::new(),
+            blocked: BTreeSet::new(),
+            relays: false,
+            sent: 0,
+        }
     }
 }
 
@@ -44,6 +54,14 @@ impl LinkFaults for UniformFaults {
 
     fn is_cut(&self, a: u8, b: u8) -> bool {
         self.partitioned.contains(&a) != self.partitioned.contains(&b)
+    }
+
+    fn may_dial(&self, from: u8, to: u8) -> bool {
+        !self.blocked.contains(&(from, to))
+    }
+
+    fn relays(&self) -> bool {
+        self.relays
     }
 }
 

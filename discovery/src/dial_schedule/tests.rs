@@ -136,6 +136,20 @@ fn who_has_company_leaves_remembered_members_and_reached_seeds_alone() {
 }
 
 #[test]
+fn a_seed_and_a_remembered_member_that_went_away_are_dialled_for_days() {
+    let mut cluster = TestSchedule::new();
+    cluster.schedule.add_seeds(&[address(2)], cluster.now);
+    cluster.schedule.set_remembered([(node(3), address(3))], cluster.now);
+    for dial in cluster.dials() {
+        cluster.end(dial, DialResponse::Member(dial.expect.unwrap_or(node(2))));
+    }
+    cluster.schedule.set_alone(false);
+    cluster.moments(3 * 86_400);
+    cluster.pass(72);
+    assert_eq!(cluster.dials().len(), 2);
+}
+
+#[test]
 fn who_has_become_alone_begins_again() {
     let mut cluster = TestSchedule::new();
     cluster.schedule.add_seeds(&[address(2)], cluster.now);

@@ -224,6 +224,7 @@ impl Driver {
     }
 
     fn drain_outputs(&mut self, now: Instant) {
+        let mut has_lost_member = false;
         while let Some(output) = self.gossip.poll_output() {
             match output {
                 Output::NewEpoch { epoch } => self.persist_epoch(epoch),
@@ -234,6 +235,7 @@ impl Driver {
                     self.view.send_replace(view);
                 }
                 Output::MemberGone(node) => {
+                    has_lost_member = true;
                     tracing::info!(%node, name = self.name_of(node), "a member left or is down");
                     if let Some(mdns) = &self.mdns {
                         mdns.verify(node);
@@ -256,8 +258,7 @@ impl Driver {
         if !alone {
             self.warn_no_peers_at = None;
         }
-        if self.schedule.set_alone(alone) {
-            // The last peer is gone, so dial the most recently known members first.
+        if self.schedule.set_alone(alone) || has_lost_member {
             self.schedule.set_remembered(self.member_file.addresses(), now);
         }
     }

@@ -107,3 +107,20 @@ fn a_machine_that_does_not_come_back_after_a_power_cut_is_down_until_it_speaks_a
         }
     }
 }
+
+#[test]
+fn halves_that_have_forgotten_each_other_find_together() {
+    let mut cluster = TestCluster::formed(4, 1, 0.0);
+    cluster.cut_off([3, 4]);
+    cluster.pass(Duration::from_secs(900));
+    // A day passes faster while nobody gossips.
+    for _ in 0..25 {
+        (1..=4).for_each(|n| cluster.pause(n));
+        cluster.pass(Duration::from_secs(3600));
+        (1..=4).for_each(|n| cluster.resume(n));
+        cluster.pass(Duration::from_secs(5));
+    }
+    assert!(cluster.running().all(|machine| machine.view.members.len() == 2), "gossip has forgotten them");
+    cluster.cut_off([]);
+    cluster.until(90, "everybody sees everybody", |cluster| cluster.all_see(4));
+}

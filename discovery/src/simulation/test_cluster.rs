@@ -26,6 +26,18 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time until a fetch from an unreachable member fails.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time until a circuit is open: the head start of the direct dial, and the handshake.
+const CIRCUIT_SETUP: Duration = Duration::from_millis(300);
+/// Time for which packets are sent into a circuit whose hub is dead.
+const CIRCUIT_SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// A relayed connection.
+struct Circuit {
+    hub: u8,
+    /// When the first packet was lost.
+    silent_since: Option<Instant>,
+}
+
 /// Machines in virtual time. The same calls with the same seed give the same cluster.
 pub struct TestCluster<F> {
     pub(crate) now: Instant,
@@ -39,6 +51,8 @@ pub struct TestCluster<F> {
     /// Established connections, newest last. A packet uses a connection to its node id whatever its address, and the
     /// address only chooses among several.
     links: Vec<(u8, u8)>,
+    /// By their two ends, the lower number first.
+    circuits: BTreeMap<(u8, u8), Circuit>,
 }
 
 impl<F: LinkFaults> TestCluster<F> {
@@ -53,6 +67,7 @@ impl<F: LinkFaults> TestCluster<F> {
             start: now,
             in_flight: Timers::new(),
             links: Vec::new(),
+            circuits: BTreeMap::new(),
         }
     }
 
@@ -96,6 +111,7 @@ impl<F: LinkFaults> TestCluster<F> {
         };
         self.machines.insert(n, machine);
         self.links.retain(|(a, b)| ![*a, *b].contains(&n));
+        self.circuits.retain(|(a, b), circuit| ![*a, *b, circuit.hub].contains(&n));
         self.handle(n, Input::Wake);
     }
 
@@ -291,7 +307,7 @@ impl<F: LinkFaults> TestCluster<F> {
 
     /// Completes a handshake. Packet loss does not apply, because handshakes are retransmitted.
     fn on_dial(&mut self, from: u8, process: u32, dial: Dial) {
-        let listener = self.machine_at(dial.address).filter(|to| !self.link_faults.is_cut(from, *to));
+        let listener = self.machine_at(dial.address).filter(|to| self.can_dial(from, *to));
         let listener = listener.filter(|to| !self.machines[to].paused);
         let (Some(to), false) = (listener, self.has_exited(from, process)) else {
             return self
@@ -341,6 +357,7 @@ impl<F: LinkFaults> TestCluster<F> {
         }
         machine.gossip.handle(input, now);
         let mut sent = Vec::new();
+        let declared_before = machine.declared_down.len();
         while let Some(output) = machine.gossip.poll_output() {
             match output {
                 Output::NewEpoch { epoch } => {
@@ -358,7 +375,9 @@ impl<F: LinkFaults> TestCluster<F> {
                 Output::Left => machine.left = true,
             }
         }
-        if machine.schedule.set_alone(machine.gossip.is_alone()) {
+        if machine.schedule.set_alone(machine.gossip.is_alone())
+            || declared_before < machine.declared_down.len()
+        {
             let last = machine.view.members.values().map(|member| (member.node, member.address));
             machine.schedule.set_remembered(last, now);
         }
@@ -385,14 +404,39 @@ impl<F: LinkFaults> TestCluster<F> {
         let has_id = |to: &u8| self.machines.get(to).is_some_and(|machine| machine.own.node == node);
         let linked: Vec<u8> =
             self.links.iter().filter(|(a, to)| *a == from && has_id(to)).map(|l| l.1).collect();
-        let listener =
-            self.machine_at(address).filter(|to| has_id(to) && !self.link_faults.is_cut(from, *to));
+        let listener = self
+            .machine_at(address)
+            .filter(|to| has_id(to) && (linked.contains(to) || self.can_dial(from, *to)));
         let known = listener.filter(|to| linked.contains(to)).or_else(|| linked.last().copied());
         if known.is_some() {
             return known;
         }
         self.connect(from, listener?);
         listener
+    }
+
+    fn can_dial(&self, from: u8, to: u8) -> bool {
+        !self.link_faults.is_cut(from, to) && self.link_faults.may_dial(from, to)
+    }
+
+    /// Returns the machine with the id `node` if a hub leads there, and the time until their circuit is open.
+    fn relay(&mut self, from: u8, node: NodeId) -> Option<(u8, Duration)> {
+        let running = || self.machines.iter().filter(|(_, machine)| machine.running);
+        let (&to, _) =
+            running().find(|(_, machine)| self.link_faults.relays() && machine.own.node == node)?;
+        let (ends, now) = ((from.min(to), from.max(to)), self.now);
+        if let Some(circuit) = self.circuits.get_mut(&ends) {
+            if self.machines[&circuit.hub].running {
+                return Some((to, Duration::ZERO));
+            }
+            if now < *circuit.silent_since.get_or_insert(now) + CIRCUIT_SILENCE_MAX {
+                return None;
+            }
+        }
+        let is_hub = |hub: &u8| [from, to].iter().all(|end| self.links.contains(&(*hub, *end)));
+        let hub = running().map(|(n, _)| *n).find(is_hub)?;
+        self.circuits.insert(ends, Circuit { hub, silent_since: None });
+        Some((to, CIRCUIT_SETUP))
     }
 
     fn connect(&mut self, a: u8, b: u8) {
@@ -402,7 +446,9 @@ impl<F: LinkFaults> TestCluster<F> {
 
     /// Sends `packet`, or a fetch request if it is `None`.
     fn transmit(&mut self, from: u8, target: NodeId, address: SocketAddr, packet: Option<Bytes>) {
-        let to = self.route(from, target, address);
+        let direct = self.route(from, target, address);
+        let relayed = if direct.is_none() { self.relay(from, target) } else { None };
+        let to = direct.or(relayed.map(|(to, _)| to));
         match (packet, to) {
             (None, Some(to)) => {
                 self.in_flight
@@ -417,7 +463,12 @@ impl<F: LinkFaults> TestCluster<F> {
             (Some(bytes), Some(to)) => {
                 let sender = self.machines[&from].own.node;
                 let process = self.machines[&to].process;
-                for time in self.link_faults.fly(from, to) {
+                let times = match relayed {
+                    // A circuit is a stream, which retransmits.
+                    Some((_, setup)) => vec![setup + 2 * LATENCY],
+                    None => self.link_faults.fly(from, to),
+                };
+                for time in times {
                     let packet = Transmission::Packet { from: sender, to, process, bytes: bytes.clone() };
                     self.in_flight.set(self.now + time, packet);
                 }
