@@ -6,7 +6,7 @@
 //! job store, webhooks ─► waiting_jobs ──┤
 //! folders, brokers ────► brokers ───────┤
 //! clock, secret files ► machine ────────┤
-//! failed dials ────────► network ───────┤
+//! paths ───────────────► network ───────┤
 //! upstreams and routes ► upstreams ─────┤
 //! verdicts ────────────► quality ───────┘
 //! ```
@@ -32,8 +32,8 @@ use lineside_disk::{FileWorker, secret};
 use lineside_gateway::{Services, upstream_report::UpstreamReport};
 use lineside_member_control::cluster::{brokers, local_member::LocalMember, state::ClusterState};
 use lineside_member_serving::quality;
-use lineside_mesh::AddressBook;
-use lineside_wire::{Diagnostic, ModelName, Severity, problem};
+use lineside_mesh::{AddressBook, PathKind};
+use lineside_wire::{Diagnostic, MemberRow, ModelName, NodeId, Severity, Standing, problem};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -41,7 +41,7 @@ use tokio::{
 
 use crate::{config::Config, lifecycle::bootstrap::unused_data_dir_flag};
 use links::SlowLinks;
-use network::Unreachable;
+use network::{Indirect, Unreachable};
 use rejections::Rejections;
 use survey::Survey;
 use versions::Differences;
@@ -103,8 +103,11 @@ impl HealthMonitor {
             }
             let now = Instant::now();
             self.publish(subject::VERSIONS, differences.check(&survey, now));
-            let last_dial = |node| self.addresses.failure(node);
-            self.publish(subject::NETWORK, unreachable.check(roster.rows(), last_dial, now));
+            let indirect = Vec::from_iter(roster.rows().iter().filter_map(|row| self.indirect(row)));
+            self.publish(
+                subject::NETWORK,
+                unreachable.check(roster.rows(), &indirect, self.gateway.is_some(), now),
+            );
             self.publish(subject::LINKS, slow_links.check(roster.rows(), &self.cluster_state.links(), now));
             if let Some(gateway) = &self.gateway {
                 self.publish(
@@ -120,6 +123,20 @@ impl HealthMonitor {
                 self.publish(subject::TIMEOUTS, hung.map(hung_model).collect());
             }
         }
+    }
+
+    fn indirect<'a>(&self, row: &'a MemberRow) -> Option<Indirect<'a>> {
+        let tried =
+            self.addresses.unreachable_at(row.node).filter(|_| row.state == Standing::Alive.as_str())?;
+        let (own, config) = (self.local.state(), Arc::clone(&self.settings.borrow()));
+        let pairs = config.stations.iter().filter(|station| {
+            let has = |name: &str, node: NodeId| {
+                station.members().any(|one| one == name || one == node.to_string())
+            };
+            station.standby.is_some() && has(&own.name, own.node) && has(&row.name, row.node)
+        });
+        let is_relayed = self.addresses.path(row.node) == PathKind::Relayed;
+        Some(Indirect { row, tried, is_relayed, pairs: pairs.map(|station| station.name.clone()).collect() })
     }
 
     async fn check_jobs(&self) {

@@ -255,7 +255,9 @@ fn absence(rows: &[MemberRow], row: &MemberRow, answered_by: NodeId) -> Option<C
 fn cordon(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
     row.member.as_ref().filter(|member| member.cordoned && row.state == "alive")?;
     let name = label(rows, row);
-    let message = format!("{name} is cordoned: it takes no new work until `lineside uncordon {name}`");
+    // An ambiguous name is followed by the start of its id.
+    let argument = name.rsplit(' ').next().unwrap_or(&name);
+    let message = format!("{name} is cordoned: it takes no new work until `lineside uncordon {argument}`");
     Some(ClusterDiagnostic::warning(subject::CORDON, message).with_member(row))
 }
 

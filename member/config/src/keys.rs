@@ -227,6 +227,8 @@ port forwarding, or to use one network only. Flag: `--advertise`."
     "Members to contact where mDNS does not reach. One that responds is enough. Flag: `--seed`."
     member.mdns: "true or false";
     "Discover members by mDNS. Flag: `--no-mdns`."
+    member.relay in relay: live "true or false";
+    "Relay between machines that cannot reach each other. See docs/operations/firewalls.md."
     member.preset: "\"lan\" or \"fast\"";
     "Failure detection timing. \"lan\" tolerates busy machines and wireless links. \"fast\" detects failures
 sooner, with occasional false alarms under load. See
@@ -642,6 +644,7 @@ mod tests {
             ("member.advertise", "0.0.0.0:7443"),
             ("member.seeds", "192.168.1.20:0"),
             ("member.mdns", "maybe"),
+            ("member.relay", "maybe"),
             ("member.preset", "wan"),
             ("node.sessions", "0"),
             ("node.sessions", "257"),

@@ -10,7 +10,7 @@ use crate::{loaded::LoadedConfig, sections::Config, units::Size};
 ///
 /// [`Config`] and its sections cannot gain a field. A new setting is a field here, which its row in the table of
 /// settings names with `in`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
     /// The values that [`Config`] has fields for, and the origins of all values.
@@ -19,6 +19,8 @@ pub struct Settings {
     pub access_log: AccessLog,
     /// `node.run_memory_max`; `None` follows the memory of the machine or its cgroup.
     pub run_memory_max: Option<Size>,
+    /// `member.relay`.
+    pub relay: bool,
 }
 
 /// Where a gateway writes a line for each request.
@@ -45,10 +47,16 @@ impl Settings {
     }
 }
 
+impl Default for Settings {
+    fn default() -> Self {
+        LoadedConfig::default().into()
+    }
+}
+
 impl From<LoadedConfig> for Settings {
     /// Gives all further settings their defaults.
     fn from(base: LoadedConfig) -> Self {
-        Self { base, access_log: AccessLog::default(), run_memory_max: None }
+        Self { base, access_log: AccessLog::default(), run_memory_max: None, relay: true }
     }
 }
 

@@ -13,7 +13,8 @@ pub(super) fn advice(own: &MemberState, address: SocketAddr, data_dir_flag: &str
     };
     format!(
         "it is alone, and sees another cluster at {address}. To join that one, run `lineside token create` on its CA \
-         host, stop this member, and run `lineside {command} --join TOKEN{data_dir_flag}` with its other flags. To \
-         stay alone, set member.mdns = false"
+         host, stop this member, and run `lineside {command} --join TOKEN{data_dir_flag}` with its other flags. Its \
+         models, API keys, pushed settings and records stay behind in the old directory, and every later start and \
+         command needs the new --data-dir: so join the machine that has less. To stay alone, set member.mdns = false"
     )
 }

@@ -25,6 +25,7 @@ use lineside_member_serving::{
     records::{self, Recorder},
     stations::{Directory, Driver},
 };
+use lineside_mesh::Destination;
 use lineside_node::Node;
 use lineside_trust::{Agent, LocalAuthority, Refusals};
 use tokio::sync::{mpsc, watch};
@@ -254,6 +255,13 @@ impl RunningMember {
             published,
         };
         self.background.spawn(watch.follow());
+        let (mesh, views) = (self.mesh.clone(), self.discovery.view());
+        let peers = move || {
+            let view = Arc::clone(&views.borrow());
+            let peers = view.active().filter(|member| member.node != view.own);
+            peers.map(|peer| (Destination { node: peer.node, address: peer.address }, peer.epoch)).collect()
+        };
+        self.background.spawn(async move { match mesh.watch_paths(peers).await {} });
     }
 
     /// Handles operator commands, which arrive by RPC or SIGHUP.

@@ -3,6 +3,7 @@
 use std::{
     io::{self, ErrorKind},
     net::{SocketAddr, TcpListener, UdpSocket},
+    os::fd::OwnedFd,
 };
 
 use lineside_member_control::{
@@ -23,7 +24,11 @@ const MEMBERS_KEY: &str = "member.listen";
 
 /// The settings that were moved to free ports.
 #[derive(Default)]
-pub(super) struct MovedPorts(Vec<(&'static str, SocketAddr)>);
+pub(super) struct MovedPorts {
+    moved: Vec<(&'static str, SocketAddr)>,
+    /// The chosen ports stay bound until this is dropped, so that a simultaneous joiner chooses others.
+    reserved: Vec<(&'static str, OwnedFd)>,
+}
 
 impl MovedPorts {
     /// Replaces the ports in `settings` that are left at their defaults and are in use.
@@ -43,23 +48,31 @@ impl MovedPorts {
         moved
     }
 
-    fn move_if_taken<S>(
+    /// Returns the settings whose ports are reserved.
+    pub(super) fn reserved_keys(&self) -> Vec<&'static str> {
+        self.reserved.iter().map(|(key, _)| *key).collect()
+    }
+
+    fn move_if_taken<S: Into<OwnedFd>>(
         &mut self,
         key: &'static str,
         address: &mut SocketAddr,
         bind: fn(SocketAddr) -> io::Result<S>,
     ) {
         let usual = *address;
-        if !bind(usual).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
-            return;
+        match bind(usual) {
+            Ok(socket) => return self.reserved.push((key, socket.into())),
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {}
+            Err(_) => return,
         }
         // Members that start simultaneously search from different offsets.
         let first = (std::process::id() % u32::from(RANGE)) as u16;
         let mut others =
             (0..RANGE).map(|step| SocketAddr::new(usual.ip(), usual.port() + 1 + (first + step) % RANGE));
-        if let Some(free) = others.find(|other| bind(*other).is_ok()) {
+        if let Some((free, socket)) = others.find_map(|other| Some((other, bind(other).ok()?))) {
             *address = free;
-            self.0.push((key, free));
+            self.moved.push((key, free));
+            self.reserved.push((key, socket.into()));
         }
     }
 
@@ -67,7 +80,7 @@ impl MovedPorts {
     /// name.
     pub(super) fn with_own_name(&self, config: &Config) -> Config {
         let mut named = config.clone();
-        if config.member.name.is_none() && self.0.iter().any(|(key, _)| *key == MEMBERS_KEY) {
+        if config.member.name.is_none() && self.moved.iter().any(|(key, _)| *key == MEMBERS_KEY) {
             let directory = config.data_dir().file_name().unwrap_or_default().to_string_lossy().into_owned();
             let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
             let suffix: String = directory.chars().filter(is_allowed).take(NAME_CHARS_MAX / 2).collect();
@@ -79,11 +92,11 @@ impl MovedPorts {
 
     /// Persists the ports for later starts.
     pub(super) fn store(&self, config: &Config) -> Result<(), MemberError> {
-        if self.0.is_empty() {
+        if self.moved.is_empty() {
             return Ok(());
         }
         let (file, mut text) = (config.data_dir().join(PORTS_FILE), String::new());
-        for (setting, address) in &self.0 {
+        for (setting, address) in &self.moved {
             tracing::warn!(setting, %address, "the default port is taken: this member keeps another one");
             text += &format!("{setting} = \"{address}\"\n");
         }

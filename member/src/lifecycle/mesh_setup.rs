@@ -5,6 +5,7 @@ use std::{io::ErrorKind, sync::Arc};
 use lineside_certs::Credentials;
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
+    cluster::address::bind_address,
     error::{FailureKind, MemberError},
 };
 use lineside_member_serving::rpc::{mesh_adapters::MemberPresence, service::MemberService};
@@ -21,8 +22,11 @@ pub(super) fn listen(
     ca: &CaHandle,
     addresses: AddressBook,
 ) -> Result<Mesh, MemberError> {
-    let mesh_config =
-        MeshConfig { timing: Timing::of_gossip(), addresses, ..MeshConfig::listening(config.member.listen) };
+    let mesh_config = MeshConfig {
+        timing: Timing::of_gossip(),
+        addresses,
+        ..MeshConfig::listening(bind_address(config.member.listen))
+    };
     let mesh = Mesh::bind(mesh_config, credentials.clone(), presence.clone(), service.clone())
         .map_err(|error| bind_error(&error))?;
     if ca.is_open() {

@@ -13,14 +13,17 @@ use lineside_mesh::BindError;
 use super::mesh_setup::bind_error;
 use crate::config::Config;
 
-/// Binds and releases each port.
+/// Binds and releases each port, except those of the settings that are `reserved`.
 ///
 /// # Errors
 /// A port is unavailable. The error matches that of the real bind, which comes later and may still fail.
-pub(crate) fn check(config: &Config, roles: Roles) -> Result<(), MemberError> {
+pub(crate) fn check(config: &Config, roles: Roles, reserved: &[&str]) -> Result<(), MemberError> {
     let address = config.member.listen;
-    UdpSocket::bind(address).map_err(|source| bind_error(&BindError::Listen { address, source }))?;
-    let ports = [("http", Some(config.gateway.http)), ("grpc", config.gateway.grpc)];
+    if !reserved.contains(&"member.listen") {
+        UdpSocket::bind(address).map_err(|source| bind_error(&BindError::Listen { address, source }))?;
+    }
+    let http = Some(config.gateway.http).filter(|_| !reserved.contains(&"gateway.http"));
+    let ports = [("http", http), ("grpc", config.gateway.grpc)];
     for (setting, address) in ports.into_iter().filter(|_| roles.gateway) {
         let Some(address) = address else { continue };
         TcpListener::bind(address).map_err(|source| {
@@ -46,9 +49,9 @@ mod tests {
         config.gateway.http = http.local_addr().unwrap();
         let node = Roles { node: true, gateway: false };
         let both = Roles { node: true, gateway: true };
-        assert!(check(&config, node).is_ok(), "a node has no gateway");
-        assert!(check(&config, both).unwrap_err().to_string().contains("--http"));
+        assert!(check(&config, node, &[]).is_ok(), "a node has no gateway");
+        assert!(check(&config, both, &[]).unwrap_err().to_string().contains("--http"));
         config.member.listen = members.local_addr().unwrap();
-        assert!(check(&config, node).unwrap_err().to_string().contains("--listen"));
+        assert!(check(&config, node, &[]).unwrap_err().to_string().contains("--listen"));
     }
 }

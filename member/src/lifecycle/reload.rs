@@ -6,6 +6,7 @@ use lineside_disk::FileWorker;
 use lineside_gateway::{LogControl, Services};
 use lineside_member_control::pushed_settings::{SettingsRpc, relay::Relay};
 use lineside_member_serving::gateway::{routing_policy::RoutingPolicy, settings};
+use lineside_mesh::AddressBook;
 use lineside_node::Node;
 use tokio::sync::watch;
 
@@ -23,6 +24,8 @@ pub(crate) struct Reloader {
     pub(crate) gateway: Option<(Arc<Services>, bool)>,
     /// The node, if this member runs models.
     pub(crate) node: Option<Node>,
+    /// Applies `member.relay`.
+    pub(crate) addresses: AddressBook,
     /// The gateway's load balancing policy.
     pub(crate) policy: Arc<RoutingPolicy>,
     /// Notified when a reload finishes, which systemd waits for.
@@ -82,6 +85,7 @@ impl Reloader {
         if let Some(node) = &self.node {
             node.set_run_memory_max(self.in_force.run_memory_max.map(|size| size.0));
         }
+        self.addresses.set_relay(self.in_force.relay);
         self.policy.put_in_force(&next.gateway);
         if next.log.level != current.log.level
             && let Some(log) = &self.log
@@ -149,6 +153,7 @@ mod tests {
                     settings,
                     gateway: None,
                     node: None,
+                    addresses: AddressBook::default(),
                     policy,
                     systemd,
                     log: None,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lineside_certs::{Credentials, Identity};
-use lineside_discovery::Opened;
+use lineside_discovery::{Opened, remembered_members};
 use lineside_member_control::{
     authority::{
         ca_key::LocalCa,
@@ -77,7 +77,7 @@ pub(crate) async fn start(
     let moved = MovedPorts::find(settings, roles, options.join.is_some());
     let config = &settings.config;
     let was_used = data_dir::state_directory(config).exists();
-    port_check::check(config, roles)?;
+    port_check::check(config, roles, &moved.reserved_keys())?;
     let library = roles.node.then(|| runtime::find(config.node.onnxruntime.as_deref())).transpose()?;
     let bootstrap = bootstrap::bootstrap(&moved.with_own_name(config), roles, options).await?;
     moved.store(config)?;
@@ -86,7 +86,8 @@ pub(crate) async fn start(
     if let Some(original) = &original {
         Box::pin(original.check_gone(&prefetched.credentials, "this restored member does not start")).await?;
     }
-    let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
+    let (mut running, started) =
+        assemble(prefetched, roles, options, reloads, (data_dir, moved), library, bootstrap)?;
     if let Some(original) = original {
         running.protect_original(original);
     }
@@ -123,7 +124,7 @@ fn assemble(
     roles: Roles,
     options: &RunOptions,
     reloads: watch::Receiver<u64>,
-    data_dir: DataDirLock,
+    (data_dir, moved): (DataDirLock, MovedPorts),
     library: Option<RuntimeLibrary>,
     bootstrap: Bootstrap,
 ) -> Result<(RunningMember, Started), MemberError> {
@@ -133,7 +134,9 @@ fn assemble(
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
     let ca = CaHandle::start(LocalCa { authority, problem }, &credentials, config)?;
-    let seeds = [config.member.seeds.as_slice(), &seeds].concat();
+    // After `lineside join`, the token's addresses are all that a machine knows of its cluster.
+    let is_new = seeds.is_empty() && remembered_members(&data_dir::state_directory(config)).is_empty();
+    let seeds = [config.member.seeds.as_slice(), if is_new { store.peers() } else { &seeds }].concat();
     let opened = discovery_setup::open(config, &identity, seeds.clone())?;
     let state = initial_state(config, roles, &identity, ca.is_open(), opened.epoch());
     let startup = StartContext {
@@ -166,6 +169,8 @@ fn assemble(
     ));
     drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
+    own.book().set_relay(settings.relay);
+    drop(moved);
     let sockets = startup.bind(&service, own.book())?;
     if let Some(gateway) = &sockets.gateway {
         gateway.services.shared.access_log.set(settings.access_log_sink());
@@ -349,6 +354,7 @@ impl StartContext<'_> {
             config_source: self.options.config_source.clone(),
             gateway: running.services.clone().map(|services| (services, self.roles.node)),
             node: running.node.clone(),
+            addresses: running.mesh.addresses().clone(),
             policy: self.policy,
             systemd: Arc::clone(&self.options.systemd),
             log: self.options.log.clone(),

@@ -11,7 +11,7 @@ use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use self::choice::{Choice, Interface, PeerCounts};
-pub use self::system::{cards_for, has_carrier};
+pub use self::system::{bind_address, cards_for, has_carrier};
 
 /// Maximum number of addresses in a join token. They are tried in turn, and the token must stay short enough to copy.
 const REACHABLE_MAX: usize = 4;
@@ -21,7 +21,7 @@ const REACHABLE_MAX: usize = 4;
 /// The advertised address comes first, then those of the other usable interfaces. Loopback is included only if the
 /// member listens there alone. The list is empty without a network, or while the port is unknown.
 pub fn reachable(config: &Config) -> Vec<SocketAddr> {
-    let sockets = Sockets::of(config, config.member.listen, None);
+    let sockets = Sockets::of(config, bind_address(config.member.listen), None);
     sockets.reachable(&Choice::default().update(&sockets.interfaces(), &PeerCounts::new()))
 }
 
@@ -63,9 +63,13 @@ impl Sockets {
     /// Writes the addresses into a member's state.
     pub fn describe(&self, state: &mut MemberState, offered: &[IpAddr]) {
         state.address = self.announced(offered).unwrap_or_else(|| dialable(self.members));
-        // A configured address is the operator's choice of network, so no others are offered.
-        let further = self.listening(offered).into_iter().take(MEMBER_ADDRESSES_MAX).skip(1);
-        state.addresses = further.filter(|_| self.is_automatic()).collect();
+        let listening = self.listening(offered);
+        // One of the machine's own addresses, if configured, is the operator's choice of network. Any other is that of a
+        // router, behind which neighbours need the inner addresses.
+        let is_own = |ip: IpAddr| ip.is_loopback() || listening.iter().any(|own| own.ip() == ip);
+        let is_chosen = self.advertise.is_some_and(|set| is_own(set.ip()));
+        let further = listening.into_iter().filter(|own| !is_chosen && *own != state.address);
+        state.addresses = further.take(MEMBER_ADDRESSES_MAX - 1).collect();
         state.http = self.http.map(|bound| {
             // Clients get the same address as members, unless that is loopback.
             let ips = std::iter::once(state.address.ip()).filter(|ip| !ip.is_loopback());
@@ -188,13 +192,15 @@ mod tests {
     #[test]
     fn an_address_that_is_set_or_bound_to_wins_for_members_and_clients() {
         let set = sockets(Some("192.0.2.7:0"), "0.0.0.0:50123", "0.0.0.0:8080");
-        assert_eq!(advertised(set, &OFFERED), ["192.0.2.7:50123", "192.0.2.7:8080"]);
+        assert_eq!(advertised(set, &OFFERED[..1]), ["192.0.2.7:50123", "10.0.0.7:50123", "192.0.2.7:8080"]);
+        let chosen = sockets(Some("192.168.1.7:7443"), "0.0.0.0:7443", "0.0.0.0:8080");
+        assert_eq!(advertised(chosen, &OFFERED), ["192.168.1.7:7443", "192.168.1.7:8080"]);
         let bound = sockets(None, "192.168.1.7:7443", "0.0.0.0:8080");
         assert_eq!(advertised(bound, &OFFERED), ["192.168.1.7:7443", "192.168.1.7:8080"]);
         let local_members = sockets(None, "127.0.0.1:7443", "0.0.0.0:8080");
         assert_eq!(advertised(local_members, &OFFERED), ["127.0.0.1:7443", "10.0.0.7:8080"]);
         let local_http = sockets(Some("[fd00::7]:7443"), "[::]:7443", "127.0.0.1:8080");
-        assert_eq!(advertised(local_http, &OFFERED), ["[fd00::7]:7443", "127.0.0.1:8080"]);
+        assert_eq!(advertised(local_http, &[]), ["[fd00::7]:7443", "127.0.0.1:8080"]);
     }
 
     #[test]

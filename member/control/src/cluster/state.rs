@@ -3,7 +3,7 @@
 //! Gossip determines a node's standing, unless this gateway's own calls contradict it ([`super::disagreement`]).
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -18,7 +18,7 @@ use lineside_discovery::{ClusterView, Counters, Discovery, Member};
 use lineside_gateway::MembershipReport;
 use lineside_mesh::{AddressBook, Destination, LinkReport, Mesh};
 use lineside_wire::{
-    ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, ModelInfo, NodeId, Standing, shorten_members,
+    ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, ModelInfo, ModelState, NodeId, Standing, shorten_members,
 };
 use tokio::{
     sync::watch,
@@ -85,8 +85,12 @@ type StandingOverrides = BTreeMap<NodeId, Standing>;
 struct Snapshot {
     view: Arc<ClusterView>,
     overrides: StandingOverrides,
+    /// The nodes that this gateway has no direct path to.
+    unreachable: BTreeSet<NodeId>,
     roster: Arc<Roster>,
-    /// The models of the roster, and of the members that are still awaited.
+    /// The roster in which the models of those nodes are unavailable.
+    usable: Arc<Roster>,
+    /// The models of that roster, and of the members that are still awaited.
     models: Arc<[ModelInfo]>,
 }
 
@@ -104,6 +108,8 @@ impl ClusterState {
             snapshot: ArcSwap::from_pointee(Snapshot {
                 view,
                 overrides,
+                unreachable: BTreeSet::new(),
+                usable: Arc::clone(&roster),
                 roster,
                 models: whole.shared_models(),
             }),
@@ -139,18 +145,34 @@ impl ClusterState {
         let overrides = self.judge(&view);
         let roster = Arc::new(roster(&view, &overrides, &self.context));
         // Update the balancer first, so that any node that a reader sees serving a model can be called.
-        let whole = with_awaited(&roster, &self.context);
+        let unreachable = self.unreachable(&view);
+        let usable = without_models_of(&unreachable, &roster);
+        let whole = with_awaited(&usable, &self.context);
         self.update_balancer(&whole);
-        self.snapshot.store(Arc::new(Snapshot { view, overrides, roster, models: whole.shared_models() }));
+        self.snapshot.store(Arc::new(Snapshot {
+            view,
+            overrides,
+            unreachable,
+            roster,
+            usable,
+            models: whole.shared_models(),
+        }));
         self.changed.send_replace(());
     }
 
-    /// Reapplies the current view if the call statistics lead to different overrides.
+    /// Reapplies the current view if the call statistics lead to different overrides, or a path has changed.
     fn compare(&self) {
         let snapshot = self.snapshot.load();
-        if self.judge(&snapshot.view) != snapshot.overrides {
+        if self.judge(&snapshot.view) != snapshot.overrides
+            || self.unreachable(&snapshot.view) != snapshot.unreachable
+        {
             self.apply_view(Arc::clone(&snapshot.view));
         }
+    }
+
+    fn unreachable(&self, view: &ClusterView) -> BTreeSet<NodeId> {
+        let nodes = view.active().map(|member| member.node).filter(|_| self.balancer.is_some());
+        nodes.filter(|node| self.context.addresses.unreachable_at(*node).is_some()).collect()
     }
 
     /// Compares each member's gossiped standing with the results of our calls to it.
@@ -208,6 +230,11 @@ impl ClusterState {
         Arc::clone(&self.snapshot.load().roster)
     }
 
+    /// Returns the roster with only the models available that this gateway has a direct path to.
+    pub fn usable_roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.snapshot.load().usable)
+    }
+
     /// Returns the cluster's models. A peer's models are unavailable if it has not rejoined since this member started.
     pub fn models(&self) -> Arc<[ModelInfo]> {
         Arc::clone(&self.snapshot.load().models)
@@ -243,7 +270,7 @@ impl ClusterState {
 
     /// Returns this member's links to the others.
     pub fn links(&self) -> LinkReport {
-        self.context.addresses.links().report()
+        self.context.addresses.link_report()
     }
 
     /// Subscribes to roster changes.
@@ -294,6 +321,24 @@ fn rejected(counters: &Counters) -> Vec<(&'static str, u64)> {
         ("too_many_members", gossip.over_limit),
         ("contested_life", gossip.renewals_refused),
     ]
+}
+
+/// Marks the models of these nodes as unavailable.
+fn without_models_of(unreachable: &BTreeSet<NodeId>, roster: &Arc<Roster>) -> Arc<Roster> {
+    if unreachable.is_empty() {
+        return Arc::clone(roster);
+    }
+    let mut list = roster.members(&BTreeMap::new());
+    let rows = list.members.iter_mut().filter(|row| unreachable.contains(&row.node));
+    for node in rows.filter_map(|row| row.member.as_mut()) {
+        let reason =
+            format!("this gateway has no direct path to {} (docs/operations/firewalls.md)", node.name);
+        for model in &mut node.models {
+            (model.state, model.reason) = (ModelState::Unavailable, Some(reason.clone()));
+            model.engine.iter_mut().for_each(|engine| engine.on_demand = false);
+        }
+    }
+    Arc::new(Roster::new(list))
 }
 
 /// Adds the members of the previous run that have not been seen yet, as down. Only request handling uses the result: a
@@ -356,7 +401,7 @@ fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> 
         calls: 0,
         failures: 0,
         clock_ahead_ms: context.skews.of(member.node),
-        double: member.double,
+        double: member.double.or_else(|| context.addresses.duplicate(member.node)),
         tried: context.addresses.failure(member.node).map(|dial| dial.tried).unwrap_or_default(),
         ..MemberRow::new(member.node, member.address, member.standing)
     }
@@ -366,7 +411,7 @@ fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> 
 mod tests {
     use lineside_balancer::{Balancing, Outcome, Wanted};
     use lineside_wire::{
-        ClusterId, LoadReport, MemberState, ModelState,
+        ClusterId, LoadReport, MemberState,
         testing::{member, model},
     };
 

@@ -1,6 +1,11 @@
 //! The desired state of models on this member: its file, and its exchange with the other members.
 
-use std::{collections::VecDeque, io, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    path::Path,
+    time::Duration,
+};
 
 use lineside_balancer::Roster;
 use lineside_disk::{self as disk, SECRET_MODE};
@@ -59,11 +64,13 @@ pub(super) struct DesiredSync {
     merged: VecDeque<ContentHash>,
     /// Members whose state could not be fetched, and when.
     failed: Vec<(NodeId, Instant)>,
+    /// Live members that have not announced their desired state, and since when.
+    unannounced: BTreeMap<NodeId, Instant>,
 }
 
 impl DesiredSync {
     pub(super) const fn new(own: NodeId, mesh: Mesh) -> Self {
-        Self { own, mesh, merged: VecDeque::new(), failed: Vec::new() }
+        Self { own, mesh, merged: VecDeque::new(), failed: Vec::new(), unannounced: BTreeMap::new() }
     }
 
     /// Records that the local state includes the state with this hash.
@@ -97,10 +104,14 @@ impl DesiredSync {
     }
 
     /// Whether the state of every responsive member has been merged.
-    pub(super) fn is_complete(&self, roster: &Roster) -> bool {
+    pub(super) fn is_complete(&mut self, roster: &Roster) -> bool {
         // A greeting that was too long has revision 0, and leaves the shared models out.
         let is_truncated = |row: &MemberRow| row.member.as_ref().is_none_or(|member| member.revision == 0);
-        !self.has_more(roster) && !self.others(roster).any(is_truncated)
+        let since = |node| (node, self.unannounced.get(&node).copied().unwrap_or_else(Instant::now));
+        self.unannounced =
+            self.others(roster).filter(|row| is_truncated(row)).map(|row| since(row.node)).collect();
+        // There may be no path to such a member. Like one whose fetch fails, it is merged later.
+        !self.has_more(roster) && self.unannounced.values().all(|since| FETCH_TIMEOUT <= since.elapsed())
     }
 
     fn others<'a>(&self, roster: &'a Roster) -> impl Iterator<Item = &'a MemberRow> + use<'a> {

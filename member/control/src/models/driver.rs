@@ -101,7 +101,7 @@ impl ModelSharing {
             }
             let heard = sync.fetch(&roster).await;
             models.borrow_and_update();
-            let is_synced = is_listed && sync.is_complete(&roster);
+            let is_synced = sync.is_complete(&roster) && is_listed;
             let situation = Situation {
                 roster: Arc::clone(&roster),
                 files: node.version_files(),

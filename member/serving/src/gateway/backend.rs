@@ -223,7 +223,7 @@ impl Membership for ClusterBackend {
     }
 
     fn checks(&self) -> Vec<Check> {
-        checks(&self.cluster_state.roster(), &self.local, self.trust.report().certificate_left)
+        checks(&self.cluster_state.usable_roster(), &self.local, self.trust.report().certificate_left)
     }
 
     fn changes(&self) -> Option<watch::Receiver<()>> {
@@ -321,7 +321,7 @@ impl JobBackend for ClusterBackend {
 
     fn sessions(&self, model: &str) -> Sessions {
         let loads = self.pool.balancer().loads(Instant::now().into_std());
-        fan_out::sessions(self.cluster_state.roster().rows(), model, &loads)
+        fan_out::sessions(self.cluster_state.usable_roster().rows(), model, &loads)
     }
 
     fn in_background(&self) {

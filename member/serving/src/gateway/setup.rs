@@ -16,6 +16,7 @@ use lineside_member_control::{
         https_certificate::{self, HttpsCertificate},
         trust_metrics::TrustMetrics,
     },
+    cluster::address::bind_address,
     cluster::state::ClusterState,
     error::{FailureKind, MemberError, OrFail as _},
     roles::Roles,
@@ -164,7 +165,9 @@ pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<
         }))
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
-    let services = Services::new(Shared::with(settings::gateway_config(config, roles.node), tls, clock));
+    let mut bound = config.clone();
+    bound.gateway.http = bind_address(config.gateway.http);
+    let services = Services::new(Shared::with(settings::gateway_config(&bound, roles.node), tls, clock));
     services.shared.names.follow(Arc::clone(&balancer));
     crate::quality::observe_requests(&services.shared, config);
     let server =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lineside_certs::roles;
 use lineside_gateway::stations::{ImageHead, ImageParams, StationBackend as _, TriggerParams};
 use lineside_mesh::{Destination, Incoming, Outbound, Served};
-use lineside_wire::{Empty, PayloadBuilder, decode_part};
+use lineside_wire::{Empty, Fault, FaultCode, PayloadBuilder, decode_part};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -63,6 +63,10 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
                 }
                 Err(fault) => Err(fault),
             },
+            // A hub could delay them, and both members would take each other's old state for the present one.
+            Ok(Forward { heartbeat: Some(_), .. }) if call.is_relayed() => {
+                Err(Fault::new(FaultCode::PermissionDenied, "a pair's heartbeats need a direct connection"))
+            }
             Ok(Forward { heartbeat: Some(HeartbeatParams { station, order }), .. }) => {
                 Ok(json!(directory.heartbeat_here(&station, order)))
             }
@@ -93,6 +97,6 @@ impl Directory {
     ) -> Option<Heartbeat> {
         let heartbeat = Some(HeartbeatParams { station: station.to_owned(), order });
         let call = Outbound::new(roles::STATIONS_FORWARD, Forward { heartbeat, ..Forward::default() });
-        serde_json::from_slice(&self.mesh.call(to, call).await.ok()?.payload).ok()
+        serde_json::from_slice(&self.mesh.call_direct(to, call).await.ok()?.payload).ok()
     }
 }

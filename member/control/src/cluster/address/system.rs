@@ -8,8 +8,7 @@ use lineside_gateway::Network;
 use super::choice::{Interface, Kind};
 
 /// Name prefixes of interfaces for containers and virtual machines.
-const BRIDGES: [&str; 10] =
-    ["docker", "br-", "veth", "virbr", "cni", "lxc", "lxd", "podman", "flannel", "vboxnet"];
+const BRIDGES: [&str; 9] = ["docker", "veth", "virbr", "cni", "lxc", "lxd", "podman", "flannel", "vboxnet"];
 /// Name prefixes of VPN interfaces, which are not always flagged as point-to-point.
 const TUNNELS: [&str; 5] = ["tun", "tap", "wg", "tailscale", "zt"];
 
@@ -35,6 +34,20 @@ pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
         has_default_route: routed.contains(&interface.ip()),
     });
     described.collect()
+}
+
+/// Returns the address to bind: `[::]` instead of `0.0.0.0` on a machine whose network has only IPv6. That includes
+/// IPv4, should it come later.
+pub fn bind_address(configured: SocketAddr) -> SocketAddr {
+    let is_ipv6_only = || {
+        let mut usable = interfaces(true).into_iter().filter(|one| one.kind != Kind::Bridge).peekable();
+        usable.peek().is_some() && usable.all(|one| one.ip.is_ipv6())
+    };
+    if configured.ip() == Ipv4Addr::UNSPECIFIED && is_ipv6_only() {
+        SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), configured.port())
+    } else {
+        configured
+    }
 }
 
 /// Returns whether a non-loopback interface has this address, and its link is up.
@@ -73,11 +86,24 @@ pub(crate) fn source_for(peer: IpAddr) -> Option<IpAddr> {
 
 fn kind(name: &str, is_point_to_point: bool) -> Kind {
     let is_one_of = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    if is_one_of(&BRIDGES) {
+    // Docker names a network's bridge after its id. Others, such as OpenWrt's `br-lan`, are the LAN.
+    let is_network_id = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if is_one_of(&BRIDGES) || name.strip_prefix("br-").is_some_and(is_network_id) {
         Kind::Bridge
     } else if is_point_to_point || is_one_of(&TUNNELS) {
         Kind::Tunnel
     } else {
         Kind::Card
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dockers_bridges_are_taken_for_a_network_of_containers() {
+        let kinds = ["br-3f2a9c81d07e", "docker0", "br-lan", "br0"].map(|name| kind(name, false));
+        assert_eq!(kinds, [Kind::Bridge, Kind::Bridge, Kind::Card, Kind::Card]);
     }
 }
