@@ -13,7 +13,8 @@ use lineside_balancer::Pool;
 use lineside_certs::Credentials;
 use lineside_mesh::{CloseCode, Destination, Mesh};
 use lineside_wire::{
-    ClusterId, ClusterStatus, Empty, Health, MembersResult, ModelInfo, ModelsResult, NodeId, method,
+    ClusterId, ClusterStatus, Empty, Health, MemberRow, MembersResult, ModelInfo, ModelsResult, NodeId,
+    Standing, method,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::ToSocketAddrs, task::JoinSet, time::Instant};
@@ -86,6 +87,7 @@ impl Client {
         let shared = Shared::connect(identity.credentials(), seeds).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&shared).refresh_members());
+        tasks.spawn(Arc::clone(&shared).fail_back());
         let pool = shared.pool.clone();
         tasks.spawn(async move { pool.probe().await });
         tasks.spawn(trust_agent::run(Arc::clone(&shared), identity.clone()));
@@ -152,7 +154,27 @@ impl Client {
             )
             | Ok(_) => {}
         }
-        result
+        result.map_err(|error| self.with_path_advice(error))
+    }
+
+    /// Adds what to do to the error of a call whose nodes are alive, but could not be dialled.
+    pub(crate) fn with_path_advice(&self, mut error: CallError) -> CallError {
+        let CallError::NoNode { model, reason } = &mut error else { return error };
+        let (roster, book) = (self.roster(), self.pool().transport().addresses());
+        let is_undialled = |row: &&MemberRow| {
+            let mut models = row.member.iter().flat_map(|member| &member.models);
+            row.state == Standing::Alive.as_str()
+                && book.failure(row.node).is_some()
+                && models.any(|own| own.name == *model)
+        };
+        if let Some(row) = roster.rows().iter().find(is_undialled) {
+            reason.push_str(&format!(
+                ". {} is alive, but this program cannot dial it, as behind NAT or a firewall. Call through a gateway: run \
+                 `lineside gateway` on a machine that both can reach",
+                row.name
+            ));
+        }
+        error
     }
 
     /// Fetches a gateway's member list, which includes members that are down.
@@ -251,10 +273,14 @@ impl Client {
         params: &P,
     ) -> Result<R, AskError> {
         let roster = self.roster();
-        let row = roster.rows().iter().find(|row| row.node == node);
-        let address = row.ok_or(AskError::UnknownMember(node))?.address;
-        let deadline = Instant::now() + QUERY_TIMEOUT;
-        self.inner.shared.pool.ask_at(Destination { node, address }, method, params, deadline).await
+        let row = roster.rows().iter().find(|row| row.node == node).ok_or(AskError::UnknownMember(node))?;
+        let (to, deadline) = (Destination { node, address: row.address }, Instant::now() + QUERY_TIMEOUT);
+        self.inner.shared.pool.ask_at(to, method, params, deadline).await.map_err(|error| match error {
+            AskError::Broken { node, reason } if !row.name.is_empty() => {
+                AskError::Broken { node, reason: reason.replace(&node.to_string(), &row.name) }
+            }
+            error => error,
+        })
     }
 
     /// Returns the member list of the last refresh.

@@ -276,7 +276,7 @@ impl TextRequest {
             context: self.context,
             known_at: None,
         };
-        client.pool().generate(call).await
+        client.pool().generate(call).await.map_err(|error| client.with_path_advice(error))
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use lineside_balancer::{Balancer, Balancing, Budget, Candidate, Pool};
 use lineside_certs::{Credentials, IdentityError, PeerIdentity, Refusal};
 use lineside_mesh::{
@@ -37,6 +37,9 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The shortest time between two refreshes, however many calls fail.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(250);
+
+/// The interval between tests of a member's announced address, while calls use another of its networks.
+const FAILBACK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The delay before the next seed is dialled. On a LAN, a healthy member responds well within it.
 const SEED_DELAY: Duration = Duration::from_millis(100);
@@ -221,6 +224,23 @@ impl Shared {
                 }
             }
             sleep(REFRESH_INTERVAL_MIN).await;
+        }
+    }
+
+    /// Moves calls back to each member's announced address once that works again. Never returns.
+    pub(super) async fn fail_back(self: Arc<Self>) {
+        loop {
+            sleep(FAILBACK_INTERVAL).await;
+            let announced = |Connection { address, member }: &Connection| {
+                // A seed is the program's own choice of network.
+                let is_fallback = |member: &&MemberState| {
+                    member.addresses.contains(address) && !self.seeds.contains(address)
+                };
+                let member = member.as_ref().filter(is_fallback)?;
+                Some(Destination { node: member.node, address: member.address })
+            };
+            let due = Vec::from_iter(self.peers.connections().values().filter_map(announced));
+            join_all(due.into_iter().map(|to| self.pool.transport().test_address(to))).await;
         }
     }
 
