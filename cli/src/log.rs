@@ -44,8 +44,9 @@ pub(crate) fn start(log: &Log) {
 
 /// What is written at these directives. The library that watches directories tells at `info` of each one that is gone, and
 /// the clients of RabbitMQ and Kafka of each connection that is lost: what that means is told by the node, and by `brokers`.
+/// `quinn_udp` warns of each test of an address that has no route, such as one behind NAT.
 fn filter(directives: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
-    EnvFilter::try_new(format!("notify=error,lapin=off,krafka=off,{directives}"))
+    EnvFilter::try_new(format!("notify=error,quinn_udp=error,lapin=off,krafka=off,{directives}"))
 }
 
 /// Holds back what is no warning, for a start that ends with a greeting: what to do next must not stand below what went

@@ -366,6 +366,17 @@ pub(crate) fn not_answered(error: &AskError) -> Failure {
     Failure::new(exit, what, error, remedy)
 }
 
+/// As [`not_answered`], for a call to one member, which it names.
+pub(crate) fn not_answered_by(name: &str, error: &AskError) -> Failure {
+    let remedy = "try again; `lineside status` shows whether it is down, or a firewall is in the way";
+    match error {
+        AskError::Late { .. } | AskError::Broken { .. } => {
+            Failure::new(Exit::Unreachable, format!("{name} did not respond"), error, remedy)
+        }
+        AskError::NoMember | AskError::UnknownMember(_) | AskError::Refused { .. } => not_answered(error),
+    }
+}
+
 /// The members as that one sees them whom the command line names: the first of --connect that answered, else the one that
 /// runs here. Where members disagree, each can be asked for its own view. One that went away since is stood in for.
 pub(crate) async fn members(client: &Client) -> Result<MembersResult, Failure> {
@@ -399,7 +410,10 @@ pub(crate) fn select<'a>(rows: &'a [MemberRow], wanted: &str) -> Result<&'a Memb
             ))
         }
         _ => {
-            let ids: Vec<_> = found.iter().map(|row| format!("{} {}", row.name, row.node.short())).collect();
+            let ids: Vec<_> = found
+                .iter()
+                .map(|row| format!("{} {} ({})", row.name, row.node.short(), row.state))
+                .collect();
             let what = format!("{wanted:?} matches {} members", ids.len());
             Err(Failure::new(Exit::Failure, what, ids.join(", "), "pass a longer id prefix"))
         }

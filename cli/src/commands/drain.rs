@@ -106,7 +106,9 @@ impl CordonArgs {
             }
             let name = label(rows, row);
             operator.order(&name, row, method::MEMBER_CORDON).await?;
-            let text = format!("{name} takes no new work; to undo: lineside uncordon {name}\n");
+            // An ambiguous name is followed by the start of its id.
+            let argument = name.rsplit(' ').next().unwrap_or(&name);
+            let text = format!("{name} takes no new work; to undo: lineside uncordon {argument}\n");
             format.write(text, &done(row, &name, "cordoned"))?;
             Ok(Exit::Ok)
         })

@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use futures_util::StreamExt as _;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
-use lineside_mesh::{LinkReport, LinkStatistics};
+use lineside_mesh::{LinkReport, LinkStatistics, PathKind};
 use lineside_wire::{Empty, MemberRow, MembersResult, ModelState, wall_clock};
 use serde::Serialize;
 
@@ -133,7 +133,7 @@ fn now() -> u64 {
 fn table(Listing { list, links }: &Listing, now: u64) -> Table {
     let head = [
         "NODE", "ADDR", "STATE", "ROLE", "MODELS", "INFLIGHT", "P95", "ERR%", "CERT", "TRUST", "CLOCK",
-        "SEEN", "VERSION", "LINK",
+        "SEEN", "VERSION", "LINK", "PATH",
     ];
     let newest = newest_trust(&list.members);
     let mut table = Table::new(head).right([5, 6, 7]);
@@ -154,9 +154,21 @@ fn table(Listing { list, links }: &Listing, now: u64) -> Table {
             ago(Duration::from_millis(row.seen_ms_ago)),
             member.map(|member| member.software.clone()).unwrap_or_default(),
             links.to(row.node).and_then(LinkStatistics::rate_text).unwrap_or_default(),
+            links.to(row.node).and_then(|link| path(&list.members, row, link)).unwrap_or_default(),
         ]);
     }
     table
+}
+
+/// The path that the listing member's calls take to one that is present.
+fn path(rows: &[MemberRow], row: &MemberRow, link: &LinkStatistics) -> Option<String> {
+    let hub = || rows.iter().find(|row| Some(row.node) == link.hub).map(|hub| label(rows, hub));
+    Some(match link.path.filter(|_| row.state.parse().is_ok_and(Standing::is_present))? {
+        PathKind::Direct => "direct".to_owned(),
+        PathKind::Inbound => "inbound".to_owned(),
+        PathKind::Relayed => format!("via {}", hub().unwrap_or_else(|| "a hub".to_owned())),
+        _ => "none".to_owned(),
+    })
 }
 
 /// What the cluster thinks of it; one that is there and takes no new work says so itself.
@@ -246,7 +258,7 @@ mod tests {
             lines[0],
             [
                 "NODE", "ADDR", "STATE", "ROLE", "MODELS", "INFLIGHT", "P95", "ERR%", "CERT", "TRUST",
-                "CLOCK", "SEEN", "VERSION", "LINK"
+                "CLOCK", "SEEN", "VERSION", "LINK", "PATH"
             ]
         );
         assert_eq!(
@@ -265,6 +277,7 @@ mod tests {
                 "-",
                 "now",
                 "0.1.0",
+                "-",
                 "-"
             ]
         );
@@ -284,6 +297,7 @@ mod tests {
                 "-12m",
                 "5m",
                 "0.1.0",
+                "-",
                 "-"
             ]
         );

@@ -67,6 +67,9 @@ struct RoundTrips {
     trips: Vec<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// The member that relays, if this machine cannot dial that one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hub: Option<String>,
 }
 
 impl RoundTrips {
@@ -109,6 +112,8 @@ async fn ping(client: &Client, rows: &[MemberRow], row: &MemberRow, count: u32) 
             break;
         }
     }
+    let hub = client.pool().transport().hub(row.node);
+    pinged.hub = rows.iter().find(|row| Some(row.node) == hub).map(|hub| label(rows, hub));
     pinged.sum_up()
 }
 
@@ -136,7 +141,11 @@ fn table(pinged: &[RoundTrips]) -> Table {
             time(member.avg_us),
             time(member.p99_us),
             time(member.max_us),
-            member.error.clone().unwrap_or_default(),
+            member
+                .error
+                .clone()
+                .or_else(|| Some(format!("relayed by {}", member.hub.as_ref()?)))
+                .unwrap_or_default(),
         ]);
     }
     table

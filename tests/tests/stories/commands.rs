@@ -22,7 +22,7 @@ async fn members_lists_everybody_the_dead_too() {
     let list = cluster.lineside("gateway", &["members"]).await;
     assert_eq!(list.code, Some(OK), "{list:?}");
     let mut lines = list.stdout.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let head = "NODE ADDR STATE ROLE MODELS INFLIGHT P95 ERR% CERT TRUST CLOCK SEEN VERSION LINK";
+    let head = "NODE ADDR STATE ROLE MODELS INFLIGHT P95 ERR% CERT TRUST CLOCK SEEN VERSION LINK PATH";
     assert_eq!(lines.next().unwrap().join(" "), head);
     let rows: Vec<_> = lines.collect();
     let state = |name| rows.iter().find(|row| row[0] == name).map(|row| (row[2], row[3]));

@@ -25,6 +25,8 @@ pub(crate) struct RevokeArgs {
     force: bool,
     #[command(flatten)]
     ca: AuthorityArgs,
+    #[arg(skip)]
+    among: Option<Vec<NodeId>>,
 }
 
 /// `lineside certs issued`.
@@ -52,7 +54,12 @@ enum Selection {
 impl RevokeArgs {
     pub(crate) fn of_node(node: NodeId, ca: AuthorityArgs) -> Self {
         // It is a member, even if another CA host has admitted it.
-        Self { what: node.to_string(), force: true, ca }
+        Self { what: node.to_string(), force: true, ca, among: None }
+    }
+
+    /// Revokes the one of `nodes` that has this name or id.
+    pub(crate) const fn among(nodes: Vec<NodeId>, what: String, ca: AuthorityArgs) -> Self {
+        Self { what, force: true, ca, among: Some(nodes) }
     }
 
     pub(crate) fn run(self, format: Format) -> Outcome {
@@ -75,6 +82,7 @@ impl RevokeArgs {
         let fail = |error| unusable_authority(&what, &error);
         let mut rows = ca.authority.issued().map_err(fail)?;
         rows.extend(super::hosts::admitted_elsewhere(&ca.config, &rows, seconds(ca.now)));
+        rows.retain(|row| self.among.as_ref().is_none_or(|nodes| nodes.contains(&row.node)));
         let meant = meant(&rows, &self.what, seconds(ca.now));
         if !self.force {
             check_own(ca.own().as_ref(), &meant, &what)?;
@@ -335,8 +343,9 @@ mod tests {
         let ca = machine.ca().open("").unwrap();
         let subject = lineside_certs::Subject::new(lineside_wire::Role::Node, "weld");
         Identity::store(&out, &ca.authority.issue(&subject, ca.now).unwrap()).unwrap();
-        let revoke =
-            |what: &str, force| RevokeArgs { what: what.to_owned(), force, ca: machine.ca() }.revoke();
+        let revoke = |what: &str, force| {
+            RevokeArgs { what: what.to_owned(), force, ca: machine.ca(), among: None }.revoke()
+        };
         let (text, ended, _) = revoke("weld", false).unwrap();
         assert_eq!(ended.len(), 1);
         assert!(text.contains(&subject.node.to_string()) && text.contains("ended: node weld"), "{text}");

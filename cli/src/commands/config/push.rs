@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::rolling::{Rolling, is_well};
 use crate::{
     commands::{
-        connect::{ConnectArgs, label, not_answered, runtime},
+        connect::{ConnectArgs, label, not_answered, not_answered_by, runtime},
         drain::Operator,
         passphrase::PassphraseArgs,
         redundancy, stations,
@@ -189,7 +189,7 @@ pub(in crate::commands) async fn push(
                     why,
                     "",
                 ),
-                ApplyError::Lost(error) => not_answered(&error),
+                ApplyError::Lost(error) => not_answered_by(&label(rows, row), &error),
             })?;
             roll(&push, rows, rolling, progress).await
         };
@@ -386,7 +386,10 @@ async fn check_all(
     let mut results = BTreeMap::new();
     let mut mistakes = Vec::new();
     for row in members {
-        let result = push.ask(row.node, SettingsStep::Check).await.map_err(|error| not_answered(&error))?;
+        let result = push
+            .ask(row.node, SettingsStep::Check)
+            .await
+            .map_err(|error| not_answered_by(&label(rows, row), &error))?;
         mistakes
             .extend(explained(&result).into_iter().map(|mistake| format!("{}: {mistake}", label(rows, row))));
         results.insert(row.node, result);

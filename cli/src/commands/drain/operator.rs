@@ -12,7 +12,7 @@ use super::{super::connect::connect, give, listed};
 use crate::{
     commands::{
         certs::local_authority::{unusable_authority, unusable_identity},
-        connect::{Ready, label, not_answered, select},
+        connect::{Ready, label, not_answered_by, select},
         passphrase::PassphraseArgs,
     },
     config::Config,
@@ -86,7 +86,7 @@ impl Operator {
         order: &'static str,
     ) -> Result<(), Failure> {
         give(&self.client, row, order).await.map_err(|error| {
-            if is_gone(row, &error) { gone(name, row, order) } else { refused(&error, order) }
+            if is_gone(row, &error) { gone(name, row, order) } else { refused(name, &error, order) }
         })
     }
 
@@ -168,7 +168,7 @@ fn gone(name: &str, row: &MemberRow, order: &str) -> Failure {
 }
 
 /// Why an order was not taken, as the end of a command.
-fn refused(error: &AskError, order: &'static str) -> Failure {
+fn refused(name: &str, error: &AskError, order: &'static str) -> Failure {
     match error {
         AskError::Refused { fault, .. } if fault.code == FaultCode::InvalidRequest => {
             Failure::new(Exit::Failure, "nothing was changed", &fault.message, "")
@@ -188,7 +188,7 @@ fn refused(error: &AskError, order: &'static str) -> Failure {
                 _ => "it runs an earlier release: upgrade it first",
             },
         ),
-        _ => not_answered(error),
+        _ => not_answered_by(name, error),
     }
 }
 

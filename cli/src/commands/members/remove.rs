@@ -2,6 +2,7 @@
 
 use clap::Args;
 use lineside_client::Standing;
+use lineside_discovery::remembered_members;
 
 use crate::{
     commands::{
@@ -9,6 +10,7 @@ use crate::{
         connect::{members_from_here, select},
     },
     exit::{Exit, Failure, Outcome},
+    member::state_directory,
     output::FormatArgs,
 };
 
@@ -26,8 +28,20 @@ pub(super) struct RemoveArgs {
 impl RemoveArgs {
     pub(super) fn run(self) -> Outcome {
         let Self { name, ca, format } = self;
-        let rows = members_from_here(&ca.settings.clone().load(Vec::new())?.config)?;
-        let row = select(&rows, &name)?;
+        let config = ca.settings.clone().load(Vec::new())?.config;
+        let rows = members_from_here(&config)?;
+        // A member that has left is listed only until this one restarts.
+        let mut unlisted = remembered_members(&state_directory(&config));
+        unlisted.retain(|node| rows.iter().all(|row| row.node != *node));
+        // After a reinstall, the name is also that of the live machine.
+        let gone =
+            Vec::from_iter(rows.iter().filter(|row| ["down", "left"].contains(&row.state.as_str())).cloned());
+        let row = match select(&gone, &name).or_else(|_| select(&rows, &name)) {
+            Err(_) if !unlisted.is_empty() && rows.iter().all(|row| row.name != name) => {
+                return RevokeArgs::among(unlisted, name, ca).run(format.output);
+            }
+            row => row?,
+        };
         if row.state.parse().is_ok_and(Standing::is_present) {
             return Err(Failure::new(
                 Exit::Failure,

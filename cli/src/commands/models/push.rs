@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap::Args;
-use lineside_client::Client;
+use lineside_client::{AskError, Client};
 use lineside_distribution::Manifest;
 use lineside_member::{Inheritance, PairChange, Push, PushError};
 use lineside_mesh::Destination;
@@ -304,6 +304,12 @@ async fn send(
         let member = label(rows, row);
         let mut sent = 0;
         let to = Destination { node: row.node, address: row.address };
+        if targets.peek().is_some()
+            && let Err(error @ AskError::Broken { .. }) = client.ping(row.node).await
+        {
+            progress.stage(format_args!("trying the next member: {error}"));
+            continue;
+        }
         let result = push.send(client.pool().transport(), to, |more| {
             sent += more;
             progress.step(format_args!("{} of {} are on {member}", size(sent.min(bytes)), size(bytes)));
@@ -317,6 +323,7 @@ async fn send(
             {
                 progress.stage(format_args!("{member} rejected it: {}", fault.message));
             }
+            Err(PushError::Lost(why)) => break PushError::Lost(why.replace(&row.node.to_string(), &member)),
             Err(error) => break error,
         }
     };

@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    super::connect::{ConnectArgs, label, members, not_answered},
+    super::connect::{ConnectArgs, label, members, not_answered_by},
     dependents::{Change, confirm_rollback},
 };
 use crate::{
@@ -324,7 +324,7 @@ async fn ask<R: DeserializeOwned>(
 ) -> Result<R, Failure> {
     let to = Destination { node: row.node, address: row.address };
     let result = client.pool().ask_at(to, method, params, Instant::now() + RESPONSE_TIMEOUT).await;
-    result.map_err(|error| not_answered(&error))
+    result.map_err(|error| not_answered_by(&row.name, &error))
 }
 
 /// Polls the member list until it `is_done` or the timeout has passed. Returns the last list, and which it was.
