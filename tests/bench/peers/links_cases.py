@@ -21,7 +21,9 @@ from cables import (
     download,
     photograph,
     upload,
+    write_models,
 )
+from cells import plant_with_cells
 from harness import ROOT, Member
 
 OVERLOAD = 1.5
@@ -179,7 +181,29 @@ def parts(site: CabledSite, mbit: int) -> str:
     return "; ".join(f"{ratio:.2f}" for ratio in [*ratios, beside(push, 1)])
 
 
-OWN_ROWS = [overload, gateways, loss, change, responses, burst, joined, overtaking, parts]
+def nat(site: CabledSite, mbit: int) -> str:
+    """A 5 MB request to a node behind NAT / to one that can be dialled"""
+    with plant_with_cells(site.home, site.binary, detecting=True) as plant:
+        gateway = plant.add("gate", "gateway", plant.machine())
+        for name, machine in ("direct", plant.machine(mbit=mbit)), ("inbound", plant.cell(mbit)):
+            models = write_models(site.home / f"{name}-models")
+            (models / "largest").rename(models / name)
+            node = plant.member(name, "node", machine, "--models", models)
+            node.settings["LINESIDE__NODE__SHARE"] = "false"
+            node.start()
+        gateway.wait_for_models(["direct", "inbound"])
+        plant.wait_until(lambda: gateway.paths() == {"direct": "direct", "inbound": "inbound"})
+
+        def seconds(what: Request) -> float:
+            began = time.monotonic()
+            assert gateway.post(what.path, what.body, what.headers).status == 200
+            return time.monotonic() - began
+
+        inbound, direct = upload(IMAGE_BYTES, "inbound"), upload(IMAGE_BYTES, "direct")
+        return f"{statistics.median(seconds(inbound) / seconds(direct) for _ in range(21)):.2f}"
+
+
+OWN_ROWS = [overload, gateways, loss, change, responses, burst, joined, overtaking, parts, nat]
 ROWS = {row.__name__: row for row in [*links_proxy.ROWS, *OWN_ROWS]}
 
 
