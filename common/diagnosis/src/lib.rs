@@ -78,6 +78,8 @@ pub mod subject {
     pub const VERSIONS: &str = "versions";
     /// Nodes run one version with different execution providers or precisions.
     pub const EXECUTION: &str = "execution";
+    /// A detector's settings do not say which score has which label.
+    pub const LABELS: &str = "labels";
     /// Jobs wait for a model that no node serves.
     pub const WAITING_JOBS: &str = "waiting_jobs";
     /// A webhook keeps failing.
@@ -181,6 +183,7 @@ pub fn diagnose(
     found.extend(readiness.err().map(|reason| ClusterDiagnostic::problem(subject::NODES, reason)));
     found.extend(rows.iter().filter_map(|row| cordon(rows, row)));
     found.extend(all_models.iter().filter_map(models::crash));
+    found.extend(all_models.iter().filter_map(models::ambiguous_labels));
     found.extend(models::mixed_execution(rows));
     found.extend(unshared(rows));
     found.extend(mixed_software(rows));

@@ -78,6 +78,18 @@ pub(super) fn crash(model: &ModelInfo) -> Option<ClusterDiagnostic> {
     Some(ClusterDiagnostic::warning(subject::ISOLATION, message).with_model(name))
 }
 
+/// Reports a detector that serves although its boxes may have their neighbours' labels.
+pub(super) fn ambiguous_labels(model: &ModelInfo) -> Option<ClusterDiagnostic> {
+    let mut settings = model.engine.as_ref()?.tasks.iter().flat_map(|task| &task.settings);
+    settings.find(|setting| setting.key == "predict.background" && setting.value == "unknown")?;
+    let ModelInfo { name, version, .. } = model;
+    let message = format!(
+        "the labels and scores of {name} version {version} differ in number, so a box may have its neighbour's label, \
+         and none counts as OK; set background = \"first\" or \"last\" in [predict] (docs/guides/detection.md)"
+    );
+    Some(ClusterDiagnostic::warning(subject::LABELS, message).with_model(name))
+}
+
 /// Reports versions that nodes run with different providers or precisions. Their scores differ slightly, so an
 /// inspected part near a threshold may pass on one node and fail on another.
 pub(super) fn mixed_execution(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {

@@ -1,6 +1,6 @@
 use lineside_balancer::Roster;
 use lineside_wire::{
-    Diagnostic, EngineInfo, ModelInfo, ModelState,
+    Diagnostic, EffectiveSetting, EngineInfo, ModelInfo, ModelState, TaskInfo,
     testing::{list, model, row},
 };
 
@@ -94,4 +94,20 @@ fn members_of_different_versions_are_named_while_they_run() {
     assert_eq!(diagnostics(vec![press.clone(), weld.clone()]), [(Severity::Warning, message.to_owned())]);
     weld.state = "left".to_owned();
     assert_eq!(diagnostics(vec![press, weld]), []);
+}
+
+#[test]
+fn detector_is_named_until_its_background_is_stated() {
+    let with = |value: &str| {
+        let setting =
+            EffectiveSetting { key: "predict.background".into(), value: value.into(), origin: String::new() };
+        let mut press = running("press", "0.4.0", "cpu", "");
+        let engine = press.member.as_mut().unwrap().models[0].engine.as_mut().unwrap();
+        engine.tasks = vec![TaskInfo { settings: vec![setting], ..TaskInfo::default() }];
+        diagnostics(vec![press])
+    };
+    assert!(
+        matches!(&with("unknown")[..], [(Severity::Warning, message)] if message.contains("set background"))
+    );
+    assert_eq!(with("\"first\""), []);
 }

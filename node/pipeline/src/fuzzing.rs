@@ -107,6 +107,7 @@ fn facts(name: &str) -> ModelFacts {
     };
     let (kind, scores, labels, setting): (_, _, &[&str], _) = match name.trim_end_matches("-judged") {
         "finder" => (task_kind::OBJECT_DETECTION, "", &["screw", "nut"], ("predict.threshold", "0.25")),
+        "shifted" => (task_kind::OBJECT_DETECTION, "", &["screw", "nut"], ("predict.background", "unknown")),
         "state" => (task_kind::IMAGE_CLASSIFICATION, TaskOutput::EXCLUSIVE, &["good", "bent"], ("", "")),
         "logits" => (task_kind::IMAGE_CLASSIFICATION, TaskOutput::RAW, &["good", "bent"], ("", "")),
         "unnamed" => (task_kind::IMAGE_CLASSIFICATION, TaskOutput::EXCLUSIVE, &[], ("", "")),

@@ -95,6 +95,12 @@ pub(crate) trait Handler: Any + Debug + Send + Sync {
         &[]
     }
 
+    /// A key that the model needs and that nothing states. It is listed with the value `unknown`, which `status` and
+    /// pipelines act on.
+    fn unknown_setting(&self) -> Option<&'static str> {
+        None
+    }
+
     /// The names of an output's elements, for top-k classification of the model's own tensors.
     fn labels_of(&self, _output: usize) -> &[String] {
         &[]
@@ -161,10 +167,15 @@ impl LoadedTask {
             }
             Some(EffectiveSetting { key, value, origin })
         });
+        let unknown = self.handler.unknown_setting().map(|key| EffectiveSetting {
+            key: key.to_owned(),
+            value: "unknown".to_owned(),
+            origin: "default".to_owned(),
+        });
         TaskInfo {
             section: self.section.to_owned(),
             kind: self.handler.kind().to_owned(),
-            settings: settings.collect(),
+            settings: settings.chain(unknown).collect(),
             output: Some(self.handler.output()),
             teaching_report: self.handler.teaching_report().to_owned(),
         }

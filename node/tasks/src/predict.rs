@@ -38,6 +38,7 @@ mod rotated;
 mod rows;
 pub(crate) mod settings;
 mod simd;
+mod slots;
 mod sources;
 mod taught;
 mod validate;
@@ -193,6 +194,11 @@ impl Handler for Predictor {
         }
     }
 
+    fn unknown_setting(&self) -> Option<&'static str> {
+        matches!(&self.decoder, Decoder::Detection(detector) if detector.has_ambiguous_labels)
+            .then_some("predict.background")
+    }
+
     fn teaching_report(&self) -> &str {
         &self.taught.report
     }
@@ -246,12 +252,24 @@ impl Handler for Predictor {
             }
             Err(TaskError::Sent(_) | TaskError::Outputs(_) | TaskError::Stopped(_)) => return Ok(warnings),
         };
+        if let Decoder::Detection(detector) = &mut self.decoder {
+            detector.has_ambiguous_labels |= detector.is_ambiguous(&outputs);
+            warnings.extend(detector.has_ambiguous_labels.then(|| {
+                format!(
+                    "its labels and scores differ in number, so no box counts as OK: {}",
+                    slots::SET_BACKGROUND
+                )
+            }));
+        }
         if outputs.iter().flat_map(|output| &output.values).any(|value| !value.is_finite()) {
             return Ok(warnings);
         }
         self.decode(&outputs, &placement, Options::default()).map_err(|reason| {
-            let is_detection = matches!(self.decoder, Decoder::Detection(_));
-            let key = if is_detection { "predict.boxes" } else { "predict.output" };
+            let key = match &self.decoder {
+                Decoder::Detection(detector) if detector.has_ambiguous_labels => "predict.labels",
+                Decoder::Detection(_) => "predict.boxes",
+                Decoder::Classification(_) | Decoder::Anomaly(_) | Decoder::Embedding(_) => "predict.output",
+            };
             SettingError::new(key, format!("does not fit the model's output for a test image: {reason}"))
         })?;
         warnings.extend(match &mut self.decoder {
@@ -309,6 +327,7 @@ impl Predictor {
                 )
             })
             .chain(sources::image_metadata::warnings(model))
+            .chain(settings.warnings.iter().copied().map(str::to_owned))
             .collect();
         Ok(Self {
             input,
@@ -361,7 +380,7 @@ impl Predictor {
         match &self.decoder {
             Decoder::Classification(classifier) => wanted.confidence.then(|| classifier.report(&outputs[0])),
             Decoder::Detection(detector) => {
-                wanted.band.map(|band| detector.report(outputs, self.labels.len(), placement.input(), band))
+                wanted.band.map(|band| detector.report(outputs, placement.input(), band))
             }
             Decoder::Anomaly(_) | Decoder::Embedding(_) => None,
         }

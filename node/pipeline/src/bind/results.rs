@@ -39,6 +39,8 @@ pub(crate) struct Results {
     /// The score below which the model lists nothing.
     threshold: Option<f64>,
     has_raw_scores: bool,
+    /// Whether a box may have its neighbour's label.
+    has_ambiguous_labels: bool,
 }
 
 impl Results {
@@ -80,6 +82,10 @@ impl Results {
             labels,
             threshold: setting("predict.threshold"),
             has_raw_scores: scores == TaskOutput::RAW,
+            has_ambiguous_labels: task
+                .settings
+                .iter()
+                .any(|setting| setting.key == "predict.background" && setting.value == "unknown"),
             ..Self::default()
         })
     }
@@ -115,6 +121,13 @@ impl Results {
     }
 
     fn check_labels(&self, selector: &Selector) -> Result<(), String> {
+        if self.has_ambiguous_labels && !selector.labels.is_empty() {
+            return Err(
+                "the model's labels and scores differ in number, so a box may have its neighbour's label: \
+                        set background in its own [predict] section"
+                    .to_owned(),
+            );
+        }
         let Some(label) = selector.labels.difference(&self.labels).next() else { return Ok(()) };
         Err(if self.kind == Kind::Embedding {
             "an embedding has no labels: remove labels".to_owned()

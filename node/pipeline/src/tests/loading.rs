@@ -119,6 +119,13 @@ fn mistakes_in_a_pipeline_of_tensors_are_rejected() {
     }
 }
 
+#[test]
+fn detector_with_an_unknown_background_is_counted_but_not_by_label() {
+    let step = "{ name = 'a', model = 'shifted' }";
+    assert!(load(&file(&[step], &["{ step = 'a', count = 0 }"])).is_ok());
+    is_rejected(&file(&[step], &["{ step = 'a', labels = ['nut'], count = 0 }"]), 5, "set background");
+}
+
 proptest! {
     /// The fuzz target asserts that a graph which loads also finishes.
     #[test]

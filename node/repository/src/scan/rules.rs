@@ -47,8 +47,9 @@ fn foreign(found: &FileContents, domains: &[String]) -> Result<(), Stop> {
     let more = if names.len() > TOLD_MAX { " and more" } else { "" };
     let list = told.join(", ");
     Err(Stop::Rule(format!(
-        "the model uses operators of {list}{more} (such as {example}), which are neither ONNX's nor Microsoft's: export it \
-         without them, or, if this ONNX Runtime has them, write `domains = [{list}]` below [limits] in its settings"
+        "the model uses operators of {list}{more} (such as {example}), which are neither ONNX's nor Microsoft's. \
+         Libraries of custom operators are not supported: export it without them, or, if this ONNX Runtime has them, \
+         write `domains = [{list}]` below [limits] in its settings"
     )))
 }
 

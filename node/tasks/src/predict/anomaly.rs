@@ -135,7 +135,7 @@ impl AnomalyDetector {
             let shape =
                 || format!("its heat map has the shape {:?}: [1, 1, height, width] is needed", map.dims);
             let [width, height] = self.heatmap_size(outputs).ok_or_else(shape)?;
-            let gray: Vec<u8> = map.values.iter().map(|score| (score * 255.0).round() as u8).collect();
+            let gray: Vec<u8> = map.values.iter().map(|score| gray_level(*score, self.threshold)).collect();
             encode_gray_png([width, height], &gray).map(|png| Heatmap {
                 width,
                 height,
@@ -159,6 +159,14 @@ impl AnomalyDetector {
         all.sort_by(|one, other| other.score.total_cmp(&one.score));
         all
     }
+}
+
+/// A score as a pixel of the heat map.
+fn gray_level(score: f32, threshold: f32) -> u8 {
+    // Raw scores have no range, so their threshold becomes mid-gray, as that of normalised ones is.
+    let is_raw = !(0.0..=1.0).contains(&threshold);
+    let share = if is_raw { THRESHOLD + (score - threshold) / (2.0 * threshold.abs()) } else { score };
+    (share * 255.0).round() as u8
 }
 
 #[cfg(test)]
@@ -216,6 +224,12 @@ mod tests {
         for (score, decision) in [(f32::NAN, 0.0), (-3.0, 0.0), (41.0, 1.0), (0.4, 1.0)] {
             assert!(decoded(score, decision, Options::default()).is_err(), "{score}");
         }
+    }
+
+    #[test]
+    fn raw_threshold_is_mid_gray() {
+        assert_eq!([0.0, 14.0, 35.0, 99.0].map(|score| gray_level(score, 35.0)), [0, 51, 128, 255]);
+        assert_eq!([-4.0, -2.0, 0.0].map(|score| gray_level(score, -2.0)), [0, 128, 255]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::Output;
+use super::{Output, slots::Slots};
 use crate::scores::{best_first, is_probability, top};
 
 /// Largest index of a label: up to here, an FP32 counts without gaps.
@@ -11,8 +11,8 @@ const LABEL_MAX: f32 = 16_777_216.0;
 /// How far the index of a label may be from a whole number.
 const LABEL_TOLERANCE: f32 = 0.01;
 
-/// The score with which some exports fill the rows behind their last box.
-const PADDING_SCORE: f32 = -1.0;
+/// The value with which some exports fill the rows behind their last box.
+pub(super) const PADDING: f32 = -1.0;
 
 /// A box that a model found.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -71,7 +71,7 @@ impl ScoreFilter {
         if score.is_nan() {
             return Err("it holds a score that is not a number".to_owned());
         }
-        if self.expects_probabilities && !is_probability(score) && score != PADDING_SCORE {
+        if self.expects_probabilities && !is_probability(score) && score != PADDING {
             return Err(format!(
                 "it holds the score {score}, outside 0 to 1: `boxes` names another detector's format \
                  (docs/guides/detection.md); if the scores are not probabilities, set activation = \"none\""
@@ -95,6 +95,7 @@ pub(super) fn corners(
     boxes: &Output,
     scores: &Output,
     classes: Option<&Output>,
+    slots: Slots,
     filter: ScoreFilter,
 ) -> Result<Vec<DetectedBox>, String> {
     let [count, 4] = *boxes.dims(2) else {
@@ -102,19 +103,25 @@ pub(super) fn corners(
     };
     let count = count as usize;
     let each = scores.values.len().checked_div(count).unwrap_or(1);
-    let fits = each * count == scores.values.len() && (each == 1 || classes.is_none());
+    // Scores of the shape [labels, n] are as many, and would go to the wrong boxes.
+    let is_by_box = scores.dims.iter().rfind(|dim| **dim != 1) == Some(&(each as u64));
+    let fits = each * count == scores.values.len() && (each == 1 || (classes.is_none() && is_by_box));
     let classes_fit = classes.is_none_or(|classes| classes.values.len() == count);
     if each == 0 || !fits || !classes_fit {
         return Err(format!(
-            "there are {count} boxes, but the scores have the shape {:?} and the labels {:?}",
+            "there are {count} boxes, but the scores have the shape {:?} and the labels {:?}: export scores \
+             [n, labels], or scores [n] and labels [n]",
             scores.dims,
             classes.map(|classes| &classes.dims)
         ));
     }
     let mut found = Vec::new();
     for (of, corners) in boxes.values.as_chunks::<4>().0.iter().enumerate() {
-        let (mut index, score) = best(scores.values[of * each..(of + 1) * each].iter().copied())?;
+        let (mut index, score) = best(scores.values[of * each..][slots.classes(each)?].iter().copied())?;
         if let Some(classes) = classes {
+            if is_padding(score, classes.values[of]) {
+                continue;
+            }
             index = label_index(classes.values[of], 0)?;
         }
         if filter.keeps(score)? {
@@ -122,6 +129,11 @@ pub(super) fn corners(
         }
     }
     Ok(found)
+}
+
+/// Whether a row only fills the output behind the last box. One with a score is never taken for that.
+pub(super) fn is_padding(score: f32, class: f32) -> bool {
+    class == PADDING && (score == 0.0 || score == PADDING)
 }
 
 /// The best of a box's scores, and its place.
@@ -200,25 +212,30 @@ mod tests {
         let boxes = &Output::of(&[1, 2, 4], &[0.0, 0.0, 1.0, 1.0, 2.0, 2.0, 3.0, 3.0]);
         let scores = &Output::of(&[1, 2], &[0.3, 0.8]);
         let classes = &Output::of(&[1, 2], &[4.0, 2.0]);
-        let half = ScoreFilter::of(0.5);
+        let (slots, half) = (Slots::default(), ScoreFilter::of(0.5));
         let one = found(2, 0.8, [2.0, 2.0, 3.0, 3.0]);
-        assert_eq!(corners(boxes, scores, Some(classes), half), Ok(vec![one]));
+        assert_eq!(corners(boxes, scores, Some(classes), slots, half), Ok(vec![one]));
         let each = &Output::of(&[1, 2, 3], &[0.1, 0.2, 0.3, 0.9, 0.1, 0.2]);
-        assert_eq!(corners(boxes, each, None, half), Ok(vec![DetectedBox { index: 0, score: 0.9, ..one }]));
-        assert!(corners(boxes, each, Some(classes), half).is_err());
+        assert_eq!(
+            corners(boxes, each, None, slots, half),
+            Ok(vec![DetectedBox { index: 0, score: 0.9, ..one }])
+        );
+        assert!(corners(boxes, each, Some(classes), slots, half).is_err());
+        let transposed = &Output::of(&[1, 3, 2], &each.values);
+        assert!(corners(boxes, transposed, None, slots, half).unwrap_err().contains("[n, labels]"));
         let strange = &Output::of(&[2], &[-1.0, f32::NAN]);
-        assert!(corners(boxes, scores, Some(strange), half).unwrap_err().contains("label index -1"));
-        assert!(corners(boxes, scores, Some(scores), half).unwrap_err().contains("label index 0.3"));
-        assert!(corners(scores, scores, None, half).is_err());
+        assert!(corners(boxes, scores, Some(strange), slots, half).unwrap_err().contains("label index -1"));
+        assert!(corners(boxes, scores, Some(scores), slots, half).unwrap_err().contains("label index 0.3"));
+        assert!(corners(scores, scores, None, slots, half).is_err());
         let nothing = &Output::of(&[0], &[]);
-        assert_eq!(corners(&Output::of(&[0, 4], &[]), nothing, Some(nothing), half), Ok(vec![]));
+        assert_eq!(corners(&Output::of(&[0, 4], &[]), nothing, Some(nothing), slots, half), Ok(vec![]));
     }
 
     #[test]
     fn logits_are_rejected_even_below_the_threshold() {
         let filter = ScoreFilter::of(0.5);
         assert!(filter.keeps(-4.2).is_err() && filter.keeps(12.0).is_err());
-        assert_eq!(filter.keeps(PADDING_SCORE), Ok(false));
+        assert_eq!(filter.keeps(PADDING), Ok(false));
         assert_eq!(ScoreFilter { expects_probabilities: false, ..filter }.keeps(12.0), Ok(true));
     }
 

@@ -6,7 +6,7 @@ use lineside_wire::Datatype;
 use super::{
     anomaly, detection,
     input::Input,
-    settings::{BoxForm, Coordinates, Predict, Resize},
+    settings::{Background, BoxForm, Coordinates, Predict, Resize},
     sources::{self, GRAPH, Source, image_metadata},
     validate::validate,
 };
@@ -59,6 +59,7 @@ pub(super) fn complete(
     find_classes(settings, model, origins);
     find_masks(settings, model, origins);
     validate(settings)?;
+    settings.warnings = sources::lookalike_warnings(settings, model);
     input_defaults(settings, Input::new(settings, model)?, origins);
     // One written number is not repeated for each channel: the identity of the settings holds it as it is.
     settings.mean = mean.or(settings.mean.take());
@@ -178,11 +179,13 @@ fn output_defaults(settings: &mut Predict) {
     settings.clip.get_or_insert(true);
     let is_relative = matches!(form, BoxForm::Detr | BoxForm::RtDetr);
     settings.coordinates.get_or_insert(if is_relative { Coordinates::Relative } else { Coordinates::Pixels });
-    if matches!(form, BoxForm::YoloV8 | BoxForm::YoloV5) {
+    if matches!(form, BoxForm::YoloV8 | BoxForm::YoloV5 | BoxForm::YoloV7) {
         settings.nms.get_or_insert(detection::IOU_MAX);
     }
-    if form == BoxForm::Detr {
-        settings.activation.get_or_insert(Activation::Softmax);
+    if form == BoxForm::Detr && *settings.activation.get_or_insert(Activation::Softmax) == Activation::Softmax
+    {
+        // DETR is trained with a last class for "no object".
+        settings.background.get_or_insert(Background::Last);
     }
 }
 

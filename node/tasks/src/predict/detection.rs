@@ -16,6 +16,7 @@ use super::{
     response::{Label, to_json},
     rotated,
     settings::{BoxForm, Coordinates, Predict},
+    slots::{SET_BACKGROUND, Slots},
     verdict::Judge,
     yolo::{ExpectedOutput, Rows},
 };
@@ -32,6 +33,9 @@ const POINTS_MAX: usize = 500_000;
 #[derive(Debug)]
 pub(super) struct Detector {
     format: Format,
+    slots: Slots,
+    /// Whether the declared or probed outputs show that a score may get its neighbour's label.
+    pub(super) has_ambiguous_labels: bool,
     shape: Shape,
     is_relative: bool,
     clips: bool,
@@ -83,8 +87,9 @@ impl Detector {
     ) -> Result<(Self, Vec<usize>), SettingError> {
         let shape = Shape::of(settings);
         let is_relative = settings.coordinates == Some(Coordinates::Relative);
+        let slots = Slots { labels: labels.len(), background: settings.background };
         let (format, outputs) = if form.has_separate_outputs() {
-            separate_outputs(form, settings, model, labels.len())?
+            separate_outputs(form, settings, model, slots)?
         } else {
             let is_rotated = shape == Shape::Rotated;
             let further = shape.numbers();
@@ -95,8 +100,14 @@ impl Detector {
             )?
         };
         let threshold = settings.threshold.unwrap_or(THRESHOLD);
+        let declared = |at: usize| &model.signature.outputs[outputs[at]].shape;
+        let has_ambiguous_labels = form.has_separate_outputs()
+            && outputs.len() == 2
+            && matches!(declared(1)[..], [_, _, width @ (1..)] if slots.is_ambiguous(width as usize));
         let detector = Self {
             format,
+            slots,
+            has_ambiguous_labels,
             shape,
             is_relative,
             clips: settings.clip != Some(false),
@@ -113,6 +124,18 @@ impl Detector {
         Ok((detector, outputs))
     }
 
+    /// Whether these outputs have a score for each class, and the settings do not say which has which label.
+    pub(super) fn is_ambiguous(&self, outputs: &[Output]) -> bool {
+        let (Format::Corners | Format::Detr(_), [boxes, scores]) = (self.format, outputs) else {
+            return false;
+        };
+        scores
+            .values
+            .len()
+            .checked_div(boxes.values.len() / 4)
+            .is_some_and(|width| self.slots.is_ambiguous(width))
+    }
+
     /// # Errors
     /// The outputs are implausible.
     pub(super) fn decode(
@@ -124,8 +147,18 @@ impl Detector {
     ) -> Result<Vec<u8>, String> {
         let listed_min = options.threshold.unwrap_or(self.threshold);
         let judged_min = self.judge.as_ref().map_or(self.threshold, |judge| judge.score_min);
-        let mut found =
-            self.candidates(outputs, labels.len(), placement.input(), listed_min.min(judged_min))?;
+        let is_ambiguous = self.is_ambiguous(outputs);
+        // A request's threshold neither causes nor hides the error below.
+        let confident_min = if is_ambiguous { judged_min.min(self.threshold) } else { judged_min };
+        let mut found = self.candidates(outputs, placement.input(), listed_min.min(confident_min))?;
+        if is_ambiguous && matches!(self.format, Format::Detr(_)) {
+            if found.boxes.iter().any(|one| one.index == labels.len() && confident_min <= one.score) {
+                return Err(format!(
+                    "it finds an object with its last score, which has no label: {SET_BACKGROUND}"
+                ));
+            }
+            found.boxes.retain(|one| one.index < labels.len());
+        }
         if let Some(inverted) = found.boxes.iter().find(|one| judged_min <= one.score && one.is_inverted()) {
             return Err(format!(
                 "it holds the inverted box {:?}: `boxes` names another detector's format (docs/guides/detection.md)",
@@ -133,10 +166,13 @@ impl Detector {
             ));
         }
         // All boxes count: a list that ends after a hundred good ones would hide the defect behind them.
-        let verdict = self
-            .judge
-            .as_ref()
-            .map(|judge| judge.word(!found.boxes.iter().any(|one| judge.is_defect(one.index, one.score))));
+        let verdict = self.judge.as_ref().map(|judge| {
+            // A label that passes may be that of a defect's neighbour.
+            let fails = |one: &DetectedBox| {
+                judge.is_defect(one.index, one.score) || (is_ambiguous && judged_min <= one.score)
+            };
+            judge.word(!found.boxes.iter().any(fails))
+        });
         // Where a model sees nothing, its boxes are arbitrary, and a request with a low threshold reaches those.
         found.boxes.retain(|one| listed_min <= one.score && !one.is_inverted());
 
@@ -165,14 +201,8 @@ impl Detector {
     /// The scores within a band of the boxes that survive suppression, whatever the thresholds.
     ///
     /// It reads the outputs again, so that a weak box can neither change the response nor fail it.
-    pub(super) fn report(
-        &self,
-        outputs: &[Output],
-        labels: usize,
-        input: [u32; 2],
-        band: [f32; 2],
-    ) -> Report {
-        let Ok(mut found) = self.candidates(outputs, labels, input, band[0]) else {
+    pub(super) fn report(&self, outputs: &[Output], input: [u32; 2], band: [f32; 2]) -> Report {
+        let Ok(mut found) = self.candidates(outputs, input, band[0]) else {
             return Report::Scores(None);
         };
         found.boxes.retain(|one| !one.is_inverted());
@@ -198,17 +228,16 @@ impl Detector {
     fn candidates<'a>(
         &self,
         outputs: &'a [Output],
-        labels: usize,
         input: [u32; 2],
         threshold: f32,
     ) -> Result<Candidates<'a>, String> {
         let filter = ScoreFilter { threshold, expects_probabilities: self.expects_probabilities };
         let (mut boxes, rows, prototypes) = match self.format {
             Format::Corners => {
-                (boxes::corners(&outputs[0], &outputs[1], outputs.get(2), filter)?, None, None)
+                (boxes::corners(&outputs[0], &outputs[1], outputs.get(2), self.slots, filter)?, None, None)
             }
             Format::Detr(activation) => {
-                (detr::boxes(&outputs[0], &outputs[1], activation, labels, filter)?, None, None)
+                (detr::boxes(&outputs[0], &outputs[1], activation, self.slots, filter)?, None, None)
             }
             Format::Yolo(expected) => {
                 let prototypes = outputs.get(1).map(Prototypes::new).transpose()?;
@@ -279,7 +308,7 @@ fn separate_outputs(
     form: BoxForm,
     settings: &Predict,
     model: ModelContext<'_>,
-    labels: usize,
+    slots: Slots,
 ) -> Result<(Format, Vec<usize>), SettingError> {
     let required = |name: &Option<String>, key| match name {
         Some(name) => model.output(Some(name), key),
@@ -297,7 +326,7 @@ fn separate_outputs(
     }
     let activation = settings.activation.unwrap_or(Activation::Softmax);
     if let [.., logits @ (0..)] = model.signature.outputs[outputs[1]].shape[..] {
-        detr::label_count(logits as usize, activation, labels)
+        detr::classes(logits as usize, slots)
             .map_err(|reason| SettingError::new("predict.labels", reason))?;
     }
     Ok((Format::Detr(activation), outputs))

@@ -1,23 +1,26 @@
 //! Boxes out of the two outputs of DETR and its descendants: a box and logits for each query. Pure.
 
+use std::ops::Range;
+
 use super::{
     Output,
     boxes::{DetectedBox, ScoreFilter, best, from_centre},
+    slots::Slots,
 };
 use crate::scores::Activation;
 
-/// How many of a query's logits are labels. The one behind them, if any, means "no object".
+/// The logits of a query that are read.
 ///
 /// # Errors
-/// That is not the number of names, where there are any.
-pub(super) fn label_count(logits: usize, activation: Activation, names: usize) -> Result<usize, String> {
-    let has_background = activation == Activation::Softmax || (names > 0 && names + 1 == logits);
-    let count = logits.saturating_sub(usize::from(has_background));
-    if count > 0 && (names == 0 || names == count) {
-        Ok(count)
-    } else {
-        Err(format!("there are {names} labels, but each box has scores for {count}"))
+/// They are neither one for each label, nor one more.
+pub(super) fn classes(logits: usize, slots: Slots) -> Result<Range<usize>, String> {
+    if slots.is_ambiguous(logits) && slots.labels + 1 != logits {
+        return Err(format!(
+            "there are {} labels, but each box has scores for {logits}: list a label for each, also for unused ids",
+            slots.labels
+        ));
     }
+    slots.classes(logits)
 }
 
 /// With softmax, each query has one label; with a sigmoid, it is a box for every label that passes the filter.
@@ -28,7 +31,7 @@ pub(super) fn boxes(
     boxes: &Output,
     logits: &Output,
     activation: Activation,
-    names: usize,
+    slots: Slots,
     filter: ScoreFilter,
 ) -> Result<Vec<DetectedBox>, String> {
     let width = match (boxes.dims(2), logits.dims(2)) {
@@ -40,14 +43,14 @@ pub(super) fn boxes(
             ));
         }
     };
-    let labels = label_count(width, activation, names)?;
+    let classes = classes(width, slots)?;
     let mut scores = logits.values.clone();
     let mut found = Vec::new();
     for (row, (scores, sides)) in
         scores.chunks_exact_mut(width).zip(boxes.values.as_chunks::<4>().0).enumerate()
     {
         activation.apply(scores);
-        let scores = scores[..labels].iter().copied();
+        let scores = scores[classes.clone()].iter().copied();
         let mut keep = |(index, score): (usize, f32)| {
             if filter.keeps(score)? {
                 found.push(DetectedBox::new(row, index, score, from_centre(*sides))?);
@@ -66,11 +69,13 @@ pub(super) fn boxes(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::predict::settings::Background;
 
     fn found(activation: Activation, names: usize) -> Result<Vec<(usize, usize, f32)>, String> {
         let sides = Output::of(&[1, 2, 4], &[0.5; 8]);
         let logits = Output::of(&[1, 2, 3], &[1.0, 6.0, -1.0, -2.0, -2.0, 9.0]);
-        let found = boxes(&sides, &logits, activation, names, ScoreFilter::of(0.5))?;
+        let slots = Slots { labels: names, background: (names > 0).then_some(Background::Last) };
+        let found = boxes(&sides, &logits, activation, slots, ScoreFilter::of(0.5))?;
         Ok(found.iter().map(|found| (found.row, found.index, (found.score * 1000.0).round())).collect())
     }
 
@@ -85,10 +90,6 @@ mod tests {
     fn sigmoid_keeps_every_pair_of_query_and_label() {
         let pairs = [(0, 0, 731.0), (0, 1, 998.0), (1, 2, 1000.0)];
         assert_eq!(found(Activation::Sigmoid, 0).unwrap(), pairs);
-        assert_eq!(
-            found(Activation::Sigmoid, 2).unwrap(),
-            pairs[..2],
-            "the unnamed last slot is the background"
-        );
+        assert_eq!(found(Activation::Sigmoid, 2).unwrap(), pairs[..2], "the last slot is the background");
     }
 }

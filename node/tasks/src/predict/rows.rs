@@ -65,6 +65,7 @@ fn predict(predict: &Predict) -> Vec<Row> {
         boxes_output: _,
         scores_output: _,
         classes_output: _,
+        background: _,
         coordinates: _,
         clip: _,
         nms: _,
@@ -78,6 +79,7 @@ fn predict(predict: &Predict) -> Vec<Row> {
         embedding: _,
         verdict: _,
         image_check: _,
+        warnings: _,
     } = predict;
     [geometry, pixels, scores, boxes, shapes].into_iter().flat_map(|rows| rows(predict)).collect()
 }
@@ -261,7 +263,7 @@ fn boxes(predict: &Predict) -> Vec<Row> {
             written(predict.boxes),
             "none: the model classifies",
             "\"yolo\"",
-            "`\"yolo\"` (inferred), `\"yolov8\"`, `\"yolov5\"`, `\"end2end\"`, `\"rtdetr\"`, `\"detr\"` or `\"xyxy\"`.",
+            "`\"yolo\"` (inferred), `\"yolov8\"`, `\"yolov5\"`, `\"yolov7\"`, `\"end2end\"`, `\"rtdetr\"`, `\"detr\"` or `\"xyxy\"`.",
         ),
         open(
             "boxes_output",
@@ -285,6 +287,13 @@ fn boxes(predict: &Predict) -> Vec<Row> {
             "Label indices `[n]`. With `anomaly`, the model's own decision.",
         ),
         open(
+            "background",
+            written(predict.background),
+            "\"last\" with softmax, else unknown",
+            "\"first\"",
+            "The score of a box that belongs to no label: `\"first\"` or `\"last\"`. Set it for an RF-DETR.",
+        ),
+        open(
             "coordinates",
             written(predict.coordinates),
             "\"pixels\"; \"relative\" for detr and rtdetr",
@@ -295,7 +304,7 @@ fn boxes(predict: &Predict) -> Vec<Row> {
         open(
             "nms",
             predict.nms.and_then(float),
-            "0.45 for yolov8 and yolov5, else none",
+            "0.45 for yolov8, yolov5 and yolov7, else none",
             "0.5",
             "IoU threshold for non-maximum suppression, per label.",
         ),

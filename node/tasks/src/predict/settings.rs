@@ -37,6 +37,7 @@ pub(crate) struct Predict {
     pub(crate) boxes_output: Option<String>,
     pub(crate) scores_output: Option<String>,
     pub(crate) classes_output: Option<String>,
+    pub(crate) background: Option<Background>,
     pub(crate) coordinates: Option<Coordinates>,
     pub(crate) clip: Option<bool>,
     pub(crate) nms: Option<f32>,
@@ -51,6 +52,9 @@ pub(crate) struct Predict {
     pub(crate) use_config: bool,
     pub(crate) verdict: Option<VerdictSettings>,
     pub(crate) image_check: Option<ImageCheckSettings>,
+    /// Not a key: warnings about defaults that may not suit the model.
+    #[serde(skip)]
+    pub(crate) warnings: Vec<&'static str>,
 }
 
 impl Default for Predict {
@@ -83,6 +87,7 @@ impl Default for Predict {
             boxes_output: None,
             scores_output: None,
             classes_output: None,
+            background: None,
             coordinates: None,
             clip: None,
             nms: None,
@@ -97,6 +102,7 @@ impl Default for Predict {
             use_config: true,
             verdict: None,
             image_check: None,
+            warnings: Vec::new(),
         }
     }
 }
@@ -207,12 +213,14 @@ impl Channels {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum BoxForm {
-    /// One output, as an export of YOLO has it: which of the three below, its shape and the labels tell.
+    /// One output, as an export of YOLO has it: which of those below, its shape and the labels tell.
     Yolo,
     /// Centre, width, height, a score per label: `[1, 4 + labels, n]`, or `[1, n, 4 + labels]`.
     YoloV8,
     /// The same with a score of there being anything before those of the labels: `[1, n, 5 + labels]`.
     YoloV5,
+    /// Like `YoloV5`, but a single label's score is the objectness alone.
+    YoloV7,
     /// Corners, score, index of the label: `[1, n, 6]`.
     End2End,
     /// Separate outputs: corners, scores, indices of labels.
@@ -225,12 +233,20 @@ pub(crate) enum BoxForm {
 
 impl BoxForm {
     pub(super) const fn is_yolo(self) -> bool {
-        matches!(self, Self::Yolo | Self::YoloV8 | Self::YoloV5 | Self::End2End)
+        matches!(self, Self::Yolo | Self::YoloV8 | Self::YoloV5 | Self::YoloV7 | Self::End2End)
     }
 
     pub(super) const fn has_separate_outputs(self) -> bool {
         matches!(self, Self::Xyxy | Self::Detr)
     }
+}
+
+/// Which of a box's scores belongs to no label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Background {
+    First,
+    Last,
 }
 
 /// How an output becomes an image's vector.

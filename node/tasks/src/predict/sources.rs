@@ -11,7 +11,8 @@ use lineside_node_repository::settings::SettingError;
 use lineside_wire::TensorSpec;
 use serde_json::{Map, Value};
 
-use super::settings::Predict;
+pub(super) use self::signatures::lookalike_warnings;
+use super::settings::{BoxForm, Predict};
 use crate::{
     fitting::ModelContext,
     model_config::{CONFIG_FILE, ModelConfig, read_json},
@@ -42,7 +43,7 @@ pub(super) struct Source {
 
 /// Whether the files describe a model of images, supported or not.
 pub(super) fn describe_images(model: ModelContext<'_>) -> bool {
-    if of_graph(model).is_some() {
+    if of_graph(model, None).is_some() {
         return true;
     }
     let inputs = &model.signature.inputs;
@@ -73,9 +74,12 @@ fn has_preprocessor(model: ModelContext<'_>) -> bool {
 /// # Errors
 /// A file cannot be read, or asks for something that is not supported.
 pub(super) fn read(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Source>, SettingError> {
-    match of_graph(model) {
+    match of_graph(model, written.boxes) {
         // These makers' libraries read no other file.
         Some(Ok(source)) => Ok(vec![source]),
+        Some(Err(reason)) if reason == ultralytics::AMBIGUOUS_RT_DETR => {
+            Err(SettingError::new("predict.boxes", reason))
+        }
         Some(Err(reason)) if !names_outputs(written) => Err(SettingError::new("predict", reason)),
         Some(Err(_)) | None if written.use_config => of_files(written, model).map_err(|error| {
             let hint = "to ignore the files, set use_config = false and the preprocessing in [predict]";
@@ -86,8 +90,8 @@ pub(super) fn read(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Sou
 }
 
 /// `None` for a graph of no known maker; an error for one whose task is not supported.
-fn of_graph(model: ModelContext<'_>) -> Option<Result<Source, String>> {
-    let exported = ultralytics::read(&model.graph.metadata, model.signature);
+fn of_graph(model: ModelContext<'_>, written: Option<BoxForm>) -> Option<Result<Source, String>> {
+    let exported = ultralytics::read(&model.graph.metadata, model.signature, written);
     let exported =
         exported.map(|read| read.map(|settings| Source { origin: "Ultralytics metadata", settings }));
     exported.or_else(|| signatures::read(model.signature))

@@ -114,6 +114,13 @@ fn boxes(settings: &Predict) -> Vec<Condition> {
             has_classes,
             "with boxes = \"xyxy\" or anomaly",
         ),
+        ("predict.background", settings.background.is_some(), separate, SEPARATE),
+        (
+            "predict.background",
+            settings.background.is_some(),
+            settings.classes_output.is_none(),
+            "without classes_output: if its indices count from 1, begin labels with a placeholder",
+        ),
         ("predict.output", settings.output.is_some(), !separate, "without boxes = \"xyxy\" or \"detr\""),
         ("predict.masks_output", masks, yolo, YOLO),
         ("predict.polygons", settings.polygons.is_some(), masks, "with masks_output"),

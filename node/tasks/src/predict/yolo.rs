@@ -13,7 +13,7 @@
 
 use super::{
     Output,
-    boxes::{DetectedBox, ScoreFilter, best, from_centre, label_index},
+    boxes::{DetectedBox, PADDING, ScoreFilter, best, from_centre, is_padding, label_index},
     settings::BoxForm,
 };
 
@@ -22,6 +22,9 @@ const STRIDES: [u64; 3] = [8, 16, 32];
 
 /// Boxes that YOLOv5 and v7 look for in each square.
 const ANCHORS: u64 = 3;
+
+/// Fewest queries of a usual DETR. A shorter list of boxes may lie in one corner by chance.
+const QUERIES_MIN: usize = 100;
 
 /// What is known of an output before it is there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +109,9 @@ impl ExpectedOutput {
         }
         let count = |reading: &BoxLayout| if reading.by_number { b } else { a }.unsigned_abs();
         let usual = readings.iter().find(|reading| self.usual_count(reading.kind) == Some(count(reading)));
+        // YOLOX has YOLOv8's number of boxes, with an objectness. Only the number of labels tells them apart.
+        let usual =
+            usual.filter(|usual| self.labels > 0 || usual.by_number || usual.kind != BoxNumbers::Scores);
         usual.copied().map(Some).ok_or_else(|| {
             let ways: Vec<_> = readings.iter().map(|reading| reading.kind.words()).collect();
             format!("its shape {dims:?} can be read as {}: choose one", ways.join(" or as "))
@@ -125,12 +131,14 @@ impl ExpectedOutput {
         };
         // Where nobody says how many labels there are, there are more boxes than numbers of each.
         let (may_be_by_number, may_be_by_box) = match self.labels {
-            0 if a >= 0 && b >= 0 && self.kinds() != [BoxNumbers::Finished] => (a <= b, b < a),
+            0 if a >= 0 && b >= 0 => (a <= b, b < a),
             _ => (true, true),
         };
         let of_kind = |kind: BoxNumbers| {
             let by_number = (kind == BoxNumbers::Scores && may_be_by_number && fits(kind, a))
                 .then_some(BoxLayout { kind, by_number: true });
+            // After NMS, any number of boxes may be left.
+            let may_be_by_box = may_be_by_box || kind == BoxNumbers::Finished;
             let by_box = (may_be_by_box && fits(kind, b)).then_some(BoxLayout { kind, by_number: false });
             by_number.into_iter().chain(by_box)
         };
@@ -141,7 +149,7 @@ impl ExpectedOutput {
         match self.form {
             BoxForm::Yolo => &[BoxNumbers::Scores, BoxNumbers::Objectness, BoxNumbers::Finished],
             BoxForm::YoloV8 => &[BoxNumbers::Scores],
-            BoxForm::YoloV5 => &[BoxNumbers::Objectness],
+            BoxForm::YoloV5 | BoxForm::YoloV7 => &[BoxNumbers::Objectness],
             BoxForm::End2End | BoxForm::RtDetr => &[BoxNumbers::Finished],
             BoxForm::Xyxy | BoxForm::Detr => &[],
         }
@@ -163,7 +171,7 @@ impl ExpectedOutput {
     /// The output as a table of boxes.
     ///
     /// # Errors
-    /// It has other dimensions, or is that of YOLOX.
+    /// It has other dimensions, or its boxes are not in the expected unit.
     pub(super) fn rows<'a>(&self, output: &'a Output) -> Result<Rows<'a>, String> {
         let dims: Vec<i64> =
             output.dims(2).iter().map(|dim| i64::try_from(*dim).unwrap_or(i64::MAX)).collect();
@@ -173,7 +181,13 @@ impl ExpectedOutput {
         let (numbers, count) =
             if layout.by_number { (a as usize, b as usize) } else { (b as usize, a as usize) };
         let rows = Rows { expected: *self, layout, values: &output.values, numbers, count };
-        if rows.is_undecoded() { Err(YOLOX.to_owned()) } else { Ok(rows) }
+        if rows.is_undecoded() {
+            Err(YOLOX.to_owned())
+        } else if rows.has_unexpected_fractions() {
+            Err(FRACTIONS.to_owned())
+        } else {
+            Ok(rows)
+        }
     }
 }
 
@@ -211,9 +225,13 @@ impl Rows<'_> {
             let at = |number| self.at(number, row);
             let (index, score) = match kind {
                 BoxNumbers::Scores => best(scores.clone().map(at))?,
+                // The product of two paddings would be a score of 1.
+                BoxNumbers::Objectness if at(4) == PADDING => continue,
+                // YOLOv7 does not train the score of a single class, and ignores it.
+                BoxNumbers::Objectness if form == BoxForm::YoloV7 && scores.len() == 1 => (0, at(4)),
                 BoxNumbers::Objectness => best(scores.clone().map(|number| at(4) * at(number)))?,
-                // Rows behind the last box are filled with zeros.
-                BoxNumbers::Finished if at(4) == 0.0 => continue,
+                // Rows behind the last box are filled with 0 or -1.
+                BoxNumbers::Finished if at(4) == 0.0 || is_padding(at(4), at(5)) => continue,
                 BoxNumbers::Finished => (label_index(at(5), labels)?, at(4)),
             };
             if !filter.keeps(score)? {
@@ -238,6 +256,16 @@ impl Rows<'_> {
             [if self.layout.by_number { number * self.count + row } else { row * self.numbers + number }]
     }
 
+    /// Whether all boxes lie within the first pixel, as those of an RT-DETR do that is taken for a YOLO.
+    fn has_unexpected_fractions(&self) -> bool {
+        let sides = || (0..self.count).flat_map(|row| [0, 1, 2, 3].map(|number| self.at(number, row)));
+        !self.expected.is_relative
+            && !self.layout.by_number
+            && QUERIES_MIN <= self.count
+            && sides().all(|side| side <= 1.0)
+            && sides().any(|side| 0.0 < side && side < 1.0)
+    }
+
     /// With a box for each cell, centres in pixels spread over the whole input. Offsets from the cells stay near 0.
     fn is_undecoded(&self) -> bool {
         let has_cells = self.expected.usual_count(BoxNumbers::Scores) == Some(self.count as u64);
@@ -257,6 +285,10 @@ const FLAT: &str = "its shape is [n, 7], the flat format of YOLO-NAS and YOLOv7,
 
 const YOLOX: &str = "its centres are not pixels. YOLOX's offsets from a grid are not supported: export it with \
                      --decode_in_inference. For fractions of the input, set coordinates = \"relative\"";
+
+const FRACTIONS: &str = "its boxes are fractions of the input, not pixels: set coordinates = \"relative\". An RT-DETR \
+                         also needs resize = \"stretch\", and boxes = \"rtdetr\", or \"yolov8\" if it was exported \
+                         before Ultralytics 8.4.47";
 
 #[cfg(test)]
 mod tests {
@@ -308,6 +340,9 @@ mod tests {
             [(BoxForm::YoloV8, BoxNumbers::Scores), (BoxForm::End2End, BoxNumbers::Finished)]
         {
             assert_eq!(kind(ExpectedOutput { form, ..ANY }, &[1, 300, 6]), Some(expected));
+        }
+        for dims in [[1, 8400, 85], [1, 5, 6]] {
+            assert!(ExpectedOutput { labels: 0, ..ANY }.reading(&dims).unwrap_err().contains("choose one"));
         }
         let labels = ExpectedOutput { labels: 7, ..ANY }.reading(&[1, 6, 8400]).unwrap_err();
         assert!(labels.contains("there are 7 labels"), "{labels}");

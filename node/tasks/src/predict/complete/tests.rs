@@ -1,5 +1,7 @@
 //! From a model's files to its settings and its responses, without a runtime.
 
+mod layouts;
+
 use std::{fs, path::Path};
 
 use lineside_node_repository::{Signature, scan::ScannedModel, settings::Folder};
@@ -75,7 +77,7 @@ impl Export {
             graph: &self.graph,
             analysis: &Default::default(),
         };
-        assert!(Predict::is_implied(model));
+        assert!(Predict::is_implied(model) || written.contains("boxes ="));
         let (mut settings, mut origins) = (toml::from_str::<Predict>(written).unwrap(), Origins::default());
         complete(&mut settings, model, &mut origins)?;
         let mut again = settings.clone();

@@ -5,10 +5,11 @@ use lineside_wire::Datatype;
 
 use super::{DETR_THRESHOLD, IMAGENET_MEAN, IMAGENET_STD, Source, has};
 use crate::{
-    fitting::names,
+    fitting::{ModelContext, names},
     predict::{
         ANSWERS_MAX,
         input::{TARGET_SIZES, dimensions},
+        labels,
         settings::{BoxForm, Filter, Predict},
     },
     scores::Activation,
@@ -37,6 +38,28 @@ pub(super) fn read(signature: &Signature) -> Option<Result<Source, String>> {
     } else {
         None
     }
+}
+
+/// Warns where another family has the same tensors, needs other settings, and the settings do not choose.
+pub(in crate::predict) fn lookalike_warnings(
+    settings: &Predict,
+    model: ModelContext<'_>,
+) -> Vec<&'static str> {
+    const DEIM: &str = "its pixels are not normalised, which suits RT-DETR and D-FINE. DEIMv2 S to X have the same \
+        tensors, and need mean = [0.485, 0.456, 0.406] and std = [0.229, 0.224, 0.225] in [predict]. For the others, \
+        mean = [0] ends this warning";
+    const YOLO_V7: &str = "with one class, YOLOv5 and YOLOv7 have the same shape, and a YOLOv7's scores would be too \
+        low: name the model's format with boxes in [predict], such as \"yolov5\" or \"yolov7\"";
+    let Signature { inputs, outputs } = model.signature;
+    let takes_floats = inputs.iter().all(|spec| spec.datatype != Datatype::Uint8);
+    let may_be_deim =
+        has(inputs, TARGET_SIZES) && takes_floats && settings.mean.is_none() && settings.std.is_none();
+    // YOLOv5's exporter writes metadata, and YOLOv7's does not.
+    let may_be_v7 = settings.boxes == Some(BoxForm::Yolo)
+        && !model.graph.metadata.contains_key("stride")
+        && outputs.iter().any(|spec| matches!(spec.shape[..], [_, _, 6]))
+        && labels::read(settings, model).is_ok_and(|labels| labels.len() <= 1);
+    may_be_deim.then_some(DEIM).into_iter().chain(may_be_v7.then_some(YOLO_V7)).collect()
 }
 
 /// Mean and standard deviation are inside the graph.

@@ -19,10 +19,18 @@ const THRESHOLD: f32 = 0.25;
 const IOU_MAX: f32 = 0.7;
 const BOXES: u32 = 300;
 
-/// `None` for a file of another exporter; an error for a task that is not supported.
+/// The first release whose RT-DETR gives a score and a label's index, in place of a score for each label.
+const RT_DETR_INDEX_SINCE: [u32; 3] = [8, 4, 47];
+
+pub(super) const AMBIGUOUS_RT_DETR: &str = "this RT-DETR's output fits two layouts, and its metadata has no version: \
+    set boxes = \"rtdetr\" for an export of Ultralytics 8.4.47 or later, or \"yolov8\" for an earlier one";
+
+/// `None` for a file of another exporter; an error for a task that is not supported, or a layout that is not known.
+/// `written` is the form that `model.toml` names.
 pub(super) fn read(
     metadata: &BTreeMap<String, String>,
     signature: &Signature,
+    written: Option<BoxForm>,
 ) -> Option<Result<Predict, String>> {
     let get = |key: &str| metadata.get(key).map(String::as_str);
     let says = |key: &str, word: &str| get(key).is_some_and(|text| text.contains(word));
@@ -49,17 +57,44 @@ pub(super) fn read(
         }));
     }
     let base = Predict { threshold: Some(THRESHOLD), max_boxes: Some(BOXES), ..base };
-    if says("head", "RTDETR") || says("description", "rtdetr") || says("description", "rt-detr") {
-        return Some(Ok(rt_detr(base, signature)));
+    let shape = signature.outputs.first().map_or(&[][..], |spec| &spec.shape);
+    // With two labels, a score for each is as wide as the best score and its index.
+    let may_have_two_labels = matches!(base.labels.len(), 0 | 2);
+    let description = get("description").unwrap_or_default();
+    // The path of the data set follows the model's name, and counts only if that name is not a YOLO's.
+    let name = description.split(" trained on ").next()?.to_lowercase().replace(['-', '_'], "");
+    let is_rt_detr_run =
+        !name.contains("yolo") && (says("description", "rtdetr") || says("description", "rt-detr"));
+    if says("head", "RTDETR") || name.contains("rtdetr") || is_rt_detr_run {
+        let version = get("version").map(numbers).filter(|version| version.len() >= 3);
+        let has_all_scores = match (written, shape.last(), version) {
+            (Some(BoxForm::YoloV8), ..) => true,
+            (Some(BoxForm::RtDetr), ..) => false,
+            (_, Some(width), _) if ![-1, 6].contains(width) => true,
+            (_, Some(6), _) if !may_have_two_labels => false,
+            // Only releases with the index write this key.
+            _ if get("head").is_some() => false,
+            (.., Some(version)) => version[..] < RT_DETR_INDEX_SINCE[..],
+            (.., None) => return Some(Err(AMBIGUOUS_RT_DETR.to_owned())),
+        };
+        return Some(Ok(rt_detr(base, has_all_scores)));
     }
-    // Early exports of YOLOv10 do not say it. With two labels, a label's index would pass for a score.
-    let looks_finished = get("end2end").is_none()
-        && matches!(&signature.outputs[..], [spec] if matches!(spec.shape[..], [_, 300, 6]));
-    let is_finished = looks_finished || says("end2end", "True") || says("args", "'nms': True");
+    let form = match shape {
+        _ if says("end2end", "True") || says("args", "'nms': True") => BoxForm::End2End,
+        _ if get("end2end").is_some() || task != "detect" => BoxForm::YoloV8,
+        // Early exports of YOLOv10 do not say that their boxes are finished. Raw ones are [1, 4 + labels, n].
+        [_, 300, 6] => BoxForm::End2End,
+        [_, 300, -1] if base.labels.len() + 4 != 300 => BoxForm::End2End,
+        [_, _, 6] | [_, -1, -1] if name.contains("yolov10") => BoxForm::End2End,
+        [_, rows, 6] if usize::try_from(*rows) == Ok(base.labels.len() + 4) => BoxForm::YoloV8,
+        [_, _, 6] if may_have_two_labels => BoxForm::Yolo,
+        [_, _, 6] => BoxForm::End2End,
+        _ => BoxForm::YoloV8,
+    };
     let is_dynamic = signature.inputs.first().is_some_and(|spec| dimensions(spec, None).2 == [None; 2]);
     let yolo = Predict {
-        boxes: Some(if is_finished { BoxForm::End2End } else { BoxForm::YoloV8 }),
-        nms: (!is_finished).then_some(IOU_MAX),
+        boxes: Some(form),
+        nms: (form != BoxForm::End2End).then_some(IOU_MAX),
         stride: get("stride").filter(|_| is_dynamic).and_then(|stride| stride.parse().ok()),
         ..base
     };
@@ -79,10 +114,7 @@ pub(super) fn read(
     })
 }
 
-fn rt_detr(base: Predict, signature: &Signature) -> Predict {
-    // Older exports have a score for each label, in place of the best score and its index.
-    let has_all_scores =
-        signature.outputs.iter().any(|spec| spec.shape.last().is_some_and(|dim| ![-1, 6].contains(dim)));
+fn rt_detr(base: Predict, has_all_scores: bool) -> Predict {
     Predict {
         resize: Some(Resize::Stretch),
         boxes: Some(if has_all_scores { BoxForm::YoloV8 } else { BoxForm::RtDetr }),
