@@ -132,7 +132,10 @@ pub use lineside_node_repository::{
     load_check::LoadCheck, received_path, received_steps,
 };
 pub use lineside_node_runtime::{
-    backend::ExecutionOverride, library as runtime, memory::total_bytes as total_memory,
+    backend::ExecutionOverride,
+    library as runtime,
+    memory::total_bytes as total_memory,
+    snapshot::{remove_own_snapshots, remove_stale_snapshots},
     threads::yield_to_the_network,
 };
 pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_settings};

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    path::PathBuf,
     sync::{Arc, OnceLock, Weak},
     thread,
     time::Duration,
@@ -11,7 +12,7 @@ use crossbeam_channel::TrySendError;
 use lineside_node_generation::Generator;
 use lineside_node_repository::{Signature, VersionId, settings::Settings};
 use lineside_node_runtime::backend::{Options, STACK_BYTES, Session, providers::shares_cores};
-use lineside_node_runtime::run_budget::RunBudget;
+use lineside_node_runtime::{run_budget::RunBudget, snapshot::Snapshot};
 use lineside_node_tasks::Tasks;
 use lineside_wire::{EngineInfo, ExecutionInfo, NodeId, fingerprint};
 
@@ -261,6 +262,8 @@ pub(crate) struct ReadyVersion {
     pub(crate) warm_up_time: Option<Duration>,
     /// The options for reopening a session.
     pub(crate) options: Options,
+    /// The snapshot that the sessions were opened from, and the graph in it.
+    pub(crate) snapshot: Option<(Snapshot, PathBuf)>,
     /// Replaces the sessions for a language model.
     pub(crate) generator: Option<Generator>,
     pub(crate) pipeline: Option<Arc<BoundPipeline>>,

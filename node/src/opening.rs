@@ -1,8 +1,8 @@
 //! Opens a version: the steps from its files to sessions that are ready to serve.
 //!
 //! ```text
-//!   settings ─> scan, hash ─> validation run ──────> sessions ─> warm-up, measurement ─> tasks, sequences, cache
-//!   wrong key   bad files     crash, memory, time    engine      is batching faster?     settings match the model?
+//!   settings ─> scan, hash ─> snapshot ─> validation run ──────> sessions ─> warm-up, measurement ─> tasks, sequences, cache
+//!   wrong key   bad files     changes     crash, memory, time    engine      is batching faster?     settings match the model?
 //! ```
 //!
 //! Any failure yields a message for the operator, and has no other effect.
@@ -11,6 +11,7 @@ mod chunks;
 mod elasticity;
 mod graphless;
 mod language_model;
+mod private_files;
 mod rows;
 mod tasks;
 
@@ -19,16 +20,15 @@ use std::{
     num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::Arc,
+    thread,
     time::Duration,
 };
 
 use lineside_node_generation::SchemaValidator;
 use lineside_node_repository::{
-    Files, ModelFormat,
-    foreign::is_gguf,
-    gguf::{self, ConvertedModel},
+    Files, ModelFormat, gguf,
     language_model::folder_of,
-    load_check::{CHANGED, CheckedFiles, OpenAttempt},
+    load_check::{CHANGED, ChangeDetector, CheckedFiles, OpenAttempt},
     policy,
     scan::{GraphAnalysis, ScannedModel},
     settings::{DeclaredTensors, NokDifference, SettingError, Settings, Source},
@@ -62,6 +62,9 @@ use crate::{
 /// Maximum attempts to open a version whose files keep changing between their check and their use.
 const OPEN_ATTEMPTS_MAX: u32 = 3;
 
+/// How long files must be unchanged before the next attempt, as by default before a reload.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
 /// Opens versions with the node's backend and configuration.
 pub(crate) struct ModelOpener {
     pub(crate) engine: Arc<dyn Backend>,
@@ -78,7 +81,7 @@ pub(crate) struct ModelOpener {
 }
 
 impl ModelOpener {
-    /// Opens a version, and retries if its files changed between the load check and their use.
+    /// Opens a version, and retries if its files changed since the load check or during the load.
     ///
     /// # Errors
     /// Returns a message for the operator.
@@ -88,7 +91,17 @@ impl ModelOpener {
         files: &Files,
         steps: &dyn StepSource,
     ) -> Result<ReadyVersion, String> {
-        for _ in 0..OPEN_ATTEMPTS_MAX {
+        let mut sources = ChangeDetector::default();
+        sources.add(&[&files.model]);
+        for attempt in 0..OPEN_ATTEMPTS_MAX {
+            if attempt > 0 {
+                // An immediate retry could fit between two writes, and load half of each version.
+                sources.reset();
+                thread::sleep(SETTLE_TIME);
+                if sources.has_changed() {
+                    continue;
+                }
+            }
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
             let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
             source.warn(files.unread());
@@ -105,14 +118,15 @@ impl ModelOpener {
                 graph: &scanned,
             };
             let opened = match files.format() {
-                ModelFormat::Onnx => self.open_scanned(name, files, settings, &source, &scanned, &analysis),
+                ModelFormat::Onnx => self.open_privately(name, version, &analysis, &mut sources),
                 ModelFormat::Wasm => self.open_wasm(version),
                 ModelFormat::Pipeline => graphless::definition(name, version)
                     .and_then(|pipeline| self.open_pipeline(&pipeline, steps)),
             };
             // Also `false` if an isolated process has detected a change and had the files rechecked.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
-            if is_as_checked == Ok(true) {
+            let has_changed = sources.has_changed() || opened.as_ref().is_err_and(|reason| reason == CHANGED);
+            if is_as_checked == Ok(true) && !has_changed {
                 return opened.and_then(|ready| check_verdicts(ready, &source));
             }
             // The cache entry may have been built from files that do not match this hash.
@@ -125,23 +139,20 @@ impl ModelOpener {
         Err(CHANGED.to_owned())
     }
 
+    /// Opens the sessions from `backend_files`. Tasks read their files at once, and therefore from the repository.
     fn open_scanned(
         &self,
         name: &str,
-        files: &Files,
-        settings: Settings,
-        source: &Source,
-        scanned: &ScannedModel,
+        version: ScannedVersion<'_>,
+        backend_files: &Files,
         analysis: &GraphAnalysis,
     ) -> Result<ReadyVersion, String> {
-        let converted = self.converted(files, scanned)?;
-        let graph =
-            converted.as_ref().map(|converted| Files { model: converted.graph.clone(), ..files.clone() });
-        let files = graph.as_ref().unwrap_or(files);
+        let ScannedVersion { files, source, graph: scanned, .. } = version;
+        let settings = version.settings.clone();
         self.give_way();
-        let validation = self.validated(files, &settings, scanned)?;
+        let validation = self.validated(backend_files, &settings, scanned)?;
         self.give_way();
-        if let Some(folder) = folder_of(&files.model) {
+        if let Some(folder) = folder_of(&backend_files.model) {
             return self.open_language_model(
                 &folder,
                 settings,
@@ -150,9 +161,9 @@ impl ModelOpener {
                 &validation.unwrap_or_default(),
             );
         }
-        let options = self.options(name, files, &settings, scanned, validation.as_ref());
-        let mut opened =
-            guarded(|| self.engine.open(&files.model, &options))?.map_err(|error| error.to_string())?;
+        let options = self.options(name, backend_files, &settings, scanned, validation.as_ref());
+        let mut opened = guarded(|| self.engine.open(&backend_files.model, &options))?
+            .map_err(|error| error.to_string())?;
         let mut sessions = std::mem::take(&mut opened.sessions);
 
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
@@ -165,13 +176,6 @@ impl ModelOpener {
         self.warm_up(&mut sessions, &settings);
         let wide =
             if options.sessions < sessions.len() { sessions.pop().zip(options.wide_threads) } else { None };
-        let version = ScannedVersion {
-            repository: &self.repository,
-            files,
-            source,
-            settings: &settings,
-            graph: scanned,
-        };
         let session = sessions.first_mut().filter(|_| self.engine.warms_up());
         let (tasks, task_warnings) =
             version.tasks(visible, analysis, session.map(|session| session.as_mut() as _))?;
@@ -248,6 +252,7 @@ impl ModelOpener {
             generator: None,
             pipeline: None,
             reopen: None,
+            snapshot: None,
         })
     }
 
@@ -255,15 +260,6 @@ impl ModelOpener {
     /// the model's threads would inherit it.
     fn give_way(&self) {
         self.line.give_way(|_| false);
-    }
-
-    /// Converts a GGUF file to an ONNX graph.
-    fn converted(&self, files: &Files, scanned: &ScannedModel) -> Result<Option<ConvertedModel>, String> {
-        if !is_gguf(&files.model) {
-            return Ok(None);
-        }
-        let converted = gguf::convert(&files.model, &scanned.sha256, self.cache.as_deref());
-        converted.map(Some).map_err(|error| error.to_string())
     }
 
     fn validated(

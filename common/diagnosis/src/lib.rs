@@ -66,6 +66,8 @@ pub mod subject {
     pub const CORDON: &str = "cordon";
     /// An input crashed a model's process.
     pub const ISOLATION: &str = "isolation";
+    /// A node serves a version directly from files that a user may overwrite.
+    pub const SNAPSHOT: &str = "snapshot";
     /// A node takes no part in model distribution.
     pub const SHARING: &str = "sharing";
     /// A gateway takes no part in the rate limits of the whole cluster.
@@ -184,6 +186,7 @@ pub fn diagnose(
     found.extend(rows.iter().filter_map(|row| cordon(rows, row)));
     found.extend(all_models.iter().filter_map(models::crash));
     found.extend(all_models.iter().filter_map(models::ambiguous_labels));
+    found.extend(models::without_snapshot(rows));
     found.extend(models::mixed_execution(rows));
     found.extend(unshared(rows));
     found.extend(mixed_software(rows));

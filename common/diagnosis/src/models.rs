@@ -78,6 +78,23 @@ pub(super) fn crash(model: &ModelInfo) -> Option<ClusterDiagnostic> {
     Some(ClusterDiagnostic::warning(subject::ISOLATION, message).with_model(name))
 }
 
+/// Reports versions that a node serves from the user's own files, because it could not copy them.
+pub(super) fn without_snapshot(rows: &[MemberRow]) -> impl Iterator<Item = ClusterDiagnostic> {
+    alive(rows).flat_map(move |(row, member)| {
+        member.models.iter().filter(|model| model.state == ModelState::Ready).filter_map(move |model| {
+            let mut warnings = model.engine.as_ref()?.warnings.iter();
+            let warning = warnings.find(|warning| warning.starts_with("it serves without a snapshot"))?;
+            let message =
+                format!("{}: {} version {}: {warning}", label(rows, row), model.name, model.version);
+            Some(
+                ClusterDiagnostic::warning(subject::SNAPSHOT, message)
+                    .with_member(row)
+                    .with_model(&model.name),
+            )
+        })
+    })
+}
+
 /// Reports a detector that serves although its boxes may have their neighbours' labels.
 pub(super) fn ambiguous_labels(model: &ModelInfo) -> Option<ClusterDiagnostic> {
     let mut settings = model.engine.as_ref()?.tasks.iter().flat_map(|task| &task.settings);

@@ -33,6 +33,7 @@ pub(crate) fn start_node(
             "",
         )?;
     }
+    lineside_node::remove_stale_snapshots(config.model_cache().as_deref());
     let cores = || std::thread::available_parallelism().unwrap_or(std::num::NonZeroUsize::MIN);
     let count = |number: std::num::NonZeroU32| number.try_into().unwrap_or(std::num::NonZeroUsize::MAX);
     let settings = NodeConfig {

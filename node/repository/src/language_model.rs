@@ -38,6 +38,7 @@ pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const TEMPLATE: &str = "chat_template.jinja";
 /// The chat template for requests with tools.
 pub const TOOL_USE_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
+const HASHED_FILES: [&str; 6] = [GENAI, CONFIG, GENERATION, TOKENIZER, TOKENIZER_CONFIG, TEMPLATE];
 
 /// Why a folder cannot generate text; the words are for the person who put it there.
 #[derive(Debug, thiserror::Error)]
@@ -151,14 +152,19 @@ pub fn files_hash(folder: &Path) -> String {
     let mut hash = Sha256::default();
     // Only where it exists, so that nodes that do not know this file agree on the hash of all other folders.
     let tool_use = Some(TOOL_USE_TEMPLATE).filter(|name| folder.join(name).is_file());
-    let names = [GENAI, CONFIG, GENERATION, TOKENIZER, TOKENIZER_CONFIG, TEMPLATE];
-    for name in names.into_iter().chain(tool_use) {
+    for name in HASHED_FILES.into_iter().chain(tool_use) {
         // One that is not there, or too large to be read, decides nothing.
         let file = bytes(&folder.join(name), TOKENIZER_BYTES_MAX).unwrap_or_default();
         hash.update(&(file.len() as u64).to_le_bytes());
         hash.update(&file);
     }
     hash.finish()
+}
+
+/// The files of a folder that a load reads besides the graph and its weights.
+pub fn text_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let names = HASHED_FILES.into_iter().chain([TOOL_USE_TEMPLATE, END_TOKENS]);
+    names.map(|name| folder.join(name)).filter(|file| file.is_file())
 }
 
 /// The sampling defaults in a folder of either kind.

@@ -189,6 +189,27 @@ impl Seal {
     }
 }
 
+/// Detects that files were written, replaced or removed since they were first added.
+#[derive(Debug, Default)]
+pub struct ChangeDetector(BTreeMap<PathBuf, Option<Mark>>);
+
+impl ChangeDetector {
+    pub fn add(&mut self, files: &[impl AsRef<Path>]) {
+        for (file, mark) in marks(files.iter()) {
+            self.0.entry(file).or_insert(mark);
+        }
+    }
+
+    pub fn has_changed(&self) -> bool {
+        marks(self.0.keys()) != self.0
+    }
+
+    /// Forgets the changes so far.
+    pub fn reset(&mut self) {
+        self.0 = marks(self.0.keys());
+    }
+}
+
 /// One file at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {

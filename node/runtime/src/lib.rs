@@ -22,6 +22,7 @@ pub mod measure;
 pub mod memory;
 pub mod priority;
 pub mod run_budget;
+pub mod snapshot;
 pub mod subprocess;
 pub mod thread_choice;
 pub mod threads;

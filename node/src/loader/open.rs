@@ -22,7 +22,12 @@ impl Loader {
     }
 
     /// Starts the workers of a version that was opened.
-    pub(super) fn start(&self, id: &VersionId, files: &Files, ready: ReadyVersion) -> Result<Model, String> {
+    pub(super) fn start(
+        &self,
+        id: &VersionId,
+        files: &Files,
+        mut ready: ReadyVersion,
+    ) -> Result<Model, String> {
         let LoaderContext { node, opener, canceller, queue_max, cores, alive, .. } = &self.context;
         let served = self.context.loaded_models.find(&id.name, Some(id.version));
         // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
@@ -32,12 +37,15 @@ impl Loader {
         }
         let open = {
             let engine = Arc::clone(&opener.engine);
-            let path = files.model.clone();
+            let original = files.model.clone();
+            // The workers own this closure, so the snapshot also lasts for isolated processes that start later.
+            let snapshot = ready.snapshot.take();
             let options = Options { sessions: 1, wide_threads: None, ..ready.options.clone() };
             move || {
+                let path = snapshot.as_ref().map_or(&original, |(_, graph)| graph);
                 let open = || -> Result<_, OpenError> {
                     let begun = options.begin();
-                    let opened = engine.open(&path, &options)?;
+                    let opened = engine.open(path, &options)?;
                     options.confirm(begun.as_ref())?;
                     Ok(opened)
                 };

@@ -132,6 +132,7 @@ impl ModelOpener {
             generator: None,
             pipeline: None,
             reopen: None,
+            snapshot: None,
         })
     }
 }

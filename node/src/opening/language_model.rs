@@ -87,6 +87,7 @@ impl ModelOpener {
             generator: Some(generator),
             pipeline: None,
             reopen: None,
+            snapshot: None,
         })
     }
 }

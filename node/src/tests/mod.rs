@@ -17,6 +17,7 @@ pub(crate) mod onnx;
 mod overload;
 mod pipelines;
 mod reload;
+mod rewritten_files;
 mod rollouts;
 mod row_proof;
 mod safety;

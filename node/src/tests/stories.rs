@@ -152,13 +152,15 @@ async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
 async fn a_panic_costs_one_call_and_the_session_is_replaced() {
     let workshop = Workshop::with(&[("press.onnx", "panic"), ("weld.onnx", "echo")]);
     let fixture = start_node(&workshop, 1, 9).await;
+    // Replacements are of the version that was loaded.
+    workshop.put("press.onnx", "scrap");
     for _ in 0..3 {
         let fault = fixture.send(x("press")).await.unwrap_err();
         assert_eq!(fault.code, FaultCode::Internal);
         assert!(fault.message.contains("the backend panicked while press ran"), "{fault}");
     }
     eventually("the last replacement", async || workshop.opened() == 2 + 3).await;
-    workshop.put("press.onnx", "scrap");
+    workshop.fail_next_open();
     assert_eq!(fixture.send(x("press")).await.unwrap_err().code, FaultCode::Internal);
     fixture.until("press", ModelState::Unavailable).await;
     let fault = fixture.send(x("press")).await.unwrap_err();

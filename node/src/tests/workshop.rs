@@ -45,6 +45,7 @@ struct State {
     opened: usize,
     /// How many held operations may continue.
     permits: usize,
+    fails_next_open: bool,
 }
 
 impl Shared {
@@ -99,6 +100,10 @@ impl Workshop {
         self.shared.state.lock().unwrap().permits = 0;
     }
 
+    pub(super) fn fail_next_open(&self) {
+        self.shared.state.lock().unwrap().fails_next_open = true;
+    }
+
     pub(super) fn begun(&self) -> usize {
         self.shared.state.lock().unwrap().begun
     }
@@ -141,6 +146,9 @@ impl Backend for MockBackend {
 
 impl MockBackend {
     fn open_one(&self, model: &Path) -> Result<Box<dyn Session>, OpenError> {
+        if std::mem::take(&mut self.0.state.lock().unwrap().fails_next_open) {
+            return Err(OpenError::MemoryMissing("none is left".to_owned()));
+        }
         let behaviour = fs::read_to_string(model).unwrap();
         let spec =
             |name: &str| TensorSpec { name: name.to_owned(), datatype: Datatype::Fp32, shape: vec![-1] };

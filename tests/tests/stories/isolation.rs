@@ -61,7 +61,10 @@ async fn an_input_that_ends_its_process_ends_each_node_once_at_most_and_then_har
         assert!(listed.stdout.contains(&words), "{}", listed.stdout);
     }
     assert_eq!(listed.stdout.matches("its process").count(), 2, "{}", listed.stdout);
-    insist(&cluster, 1).await;
+
+    // A process that restarts gets the version that was loaded, whatever its file holds by then.
+    std::fs::write(cluster.models().join("divide/1/model.onnx"), "half").unwrap();
+    insist(&cluster, 4).await;
 }
 
 #[tokio::test]

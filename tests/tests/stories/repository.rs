@@ -64,3 +64,19 @@ async fn a_hundred_models_serve_and_one_more_takes_nothing_away() {
         "what it takes is known, too: {metadata}"
     );
 }
+
+#[tokio::test]
+async fn a_model_without_room_for_its_snapshot_serves_with_a_warning() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press").bears_full_disk(), Plan::gateway("line")]).await;
+    for is_full in [true, false] {
+        cluster.member("press").fill_disk(is_full);
+        cluster.lineside("press", &["models", "load", "add"]).await;
+        eventually("the warning follows the disk", async || {
+            let status = cluster.lineside("line", &["status"]).await.stdout;
+            let warns = status.contains("press: add version 1: it serves without a snapshot");
+            if warns == is_full && status.contains("1 of 1 ready") { Ok(()) } else { Err(status) }
+        })
+        .await;
+    }
+}
