@@ -29,6 +29,7 @@ impl Exit {
     /// Ends the process by `_exit`. `exit` would run the destructors of ONNX Runtime's statics, and a thread that still loads or
     /// runs a model, as after a start that failed or a second ctrl-C, would crash on them.
     pub(crate) fn end_process(self) -> ! {
+        lineside_node::remove_own_snapshots();
         // Whoever read it may have gone.
         let _unread = std::io::stdout().flush();
         signal_hook::low_level::exit(self.number().into())
