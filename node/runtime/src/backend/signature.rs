@@ -44,7 +44,11 @@ pub(super) fn signature(session: &ort::session::Session) -> Result<Signature, Op
 
 fn specs(side: &str, outlets: &[Outlet]) -> Result<Vec<TensorSpec>, OpenError> {
     if outlets.len() > TENSORS_MAX {
-        let text = format!("the model has {} {side}s: at most {TENSORS_MAX} fit", outlets.len());
+        let text = format!(
+            "the model has {} {side}s: at most {TENSORS_MAX} are supported. Export it with fewer, such as one tensor \
+             for all columns of a data frame",
+            outlets.len()
+        );
         return Err(OpenError::Unsupported(text));
     }
     outlets.iter().map(|outlet| spec(side, outlet)).collect()
@@ -57,7 +61,8 @@ fn spec(side: &str, outlet: &Outlet) -> Result<TensorSpec, OpenError> {
     }
     let ValueType::Tensor { ty, shape, .. } = outlet.dtype() else {
         return Err(OpenError::Unsupported(format!(
-            "the {side} {name:?} is {}: only tensors are served",
+            "the {side} {name:?} is {}: only tensors are served. Export the model without it. For scikit-learn's \
+             MultiOutputClassifier, export each of its estimators_ as a model",
             outlet.dtype()
         )));
     };
