@@ -335,7 +335,7 @@ export default {
   badSample: "Schlechtes Teil ausprobieren",
   versions: "Versionen",
   added: "Hinzugefügt",
-  versionStates: { serving: "aktiv", idle: "nicht aktiv", canary: "im Rollout", failed_rollout: "Rollout fehlgeschlagen", rolled_back: "zurückgerollt", removed: "entfernt" },
+  versionStates: { serving: "aktiv", idle: "nicht verfügbar", retired: "abgelöst", canary: "Canary", failed_rollout: "fehlgeschlagen", rolled_back: "zurückgerollt", removed: "entfernt" },
   rollBack: "Zurückrollen",
   serveAgain: "Wieder einsetzen",
   rollBackTo: (n) => `Zurückrollen auf Version ${n}`,

@@ -368,7 +368,7 @@ const en = {
   badSample: "Try a bad part",
   versions: "Versions",
   added: "Added",
-  versionStates: byName({ serving: "serving", idle: "not serving", canary: "in rollout", failed_rollout: "rollout failed", rolled_back: "rolled back", removed: "removed" }),
+  versionStates: byName({ serving: "serving", idle: "unavailable", retired: "retired", canary: "canary", failed_rollout: "failed", rolled_back: "rolled back", removed: "removed" }),
   rollBack: "Roll back",
   serveAgain: "Serve again",
   rollBackTo: (/** @type {string} */ n) => `Roll back to version ${n}`,

@@ -86,6 +86,9 @@ export function modelState(versions, activity, diagnostics = []) {
 /** @param {import("./live.js").Model} model */
 export const serves = (model) => model.state === "READY" || Boolean(model.engine?.on_demand);
 
+/** Whether a version serves, and is no canary. @param {import("./live.js").Model} model */
+export const isStable = (model) => serves(model) && (model.engine?.rollout?.state ?? "proved") === "proved";
+
 /** @param {import("./live.js").Activity} [activity] */
 function isFailing(activity) {
   if (!activity) return false;

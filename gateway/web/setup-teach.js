@@ -3,7 +3,7 @@
 import { shape } from "./chart.js";
 import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
-import { serves } from "./health.js";
+import { isStable, serves } from "./health.js";
 import { ask, call, changed, news } from "./live.js";
 import { STEP, SUGGESTED, report } from "./report.js";
 import { expire, resource } from "./resource.js";
@@ -104,7 +104,7 @@ export function view(setup) {
 function reportOfDraft({ draft, teaching }) {
   const [{ model }, { version, threshold }, waiting] = [recipeOf(draft), inEffect(draft), draft.taught[draft.recipe]];
   if (waiting) return waiting === teaching.data?.taught?.id ? { taught: teaching.data.taught, threshold: threshold ?? SUGGESTED } : {};
-  const serving = news.models.filter((one) => one.name === model && serves(one)).map((one) => Number(one.version));
+  const serving = news.models.filter((one) => one.name === model && (version ? serves(one) : isStable(one))).map((one) => Number(one.version));
   const wanted = version ?? Math.max(0, ...serving);
   // The response is kept, and has no report until the version serves.
   const { data } = serving.includes(Number(wanted)) ? resource(`report ${model} ${wanted}`, Infinity, () => call("teaching.report", { model, version: String(wanted) })) : { data: undefined };

@@ -1,6 +1,6 @@
 /** What a model's task takes, and example inputs for it. */
 
-import { serves } from "./health.js";
+import { isStable } from "./health.js";
 import { news } from "./live.js";
 
 /** @typedef {{section: string, task: string, media: string, path: string, example: string}} TaskSpec */
@@ -38,7 +38,7 @@ export const thresholdOf = (model) => Number(setting(model, "predict.threshold")
 
 /** Whether the newest version that serves was taught without bad images. @param {string} name */
 export function areMissedDefectsUnknown(name) {
-  const newest = news.models.filter((model) => model.name === name && serves(model)).sort((a, b) => Number(b.version) - Number(a.version))[0];
+  const newest = news.models.filter((model) => model.name === name && isStable(model)).sort((a, b) => Number(b.version) - Number(a.version))[0];
   return Boolean(newest) && tasksOf(newest).some((task) => task.output?.missed_defects_unknown);
 }
 

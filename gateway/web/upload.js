@@ -15,7 +15,7 @@ const MODEL_FILE = /\.(onnx|gguf|wasm)$/i;
  * `target` is the model on whose page the files were dropped, or empty. `sent` is the share of the bytes while they go.
  * Files that are `settingsOnly` become a new version with the model that serves.
  * @type {{target: string, files?: File[], settingsOnly?: boolean, sent?: number, request?: AbortController, error?: unknown,
- *   done?: {name: string, version: string, inherited?: string[]}}}
+ *   done?: {name: string, version: string, inherited?: string[], state?: string, warnings?: string[]}}}
  */
 let upload = { target: "" };
 
@@ -46,8 +46,10 @@ export function uploader(target) {
 /** At the top of the model's page, where its state says whether it loads. @param {string} model */
 export function uploadResult(model) {
   if (upload.done?.name !== model) return null;
-  const { version, inherited = [] } = upload.done;
-  return h("p", { key: `uploaded ${version}`, role: "status", mount: () => scrollTo(0, 0) }, state("good", t.uploaded(model, version)), inherited.length > 0 && h("small", null, " ", t.inherited(inherited.join(", "))));
+  const { version, inherited = [], warnings = [] } = upload.done;
+  return h("p", { key: `uploaded ${version}`, role: "status", mount: () => scrollTo(0, 0) }, state("good", t.uploaded(model, version)), upload.done.state === "canary" && ` (${t.versionStates.canary})`,
+    inherited.length > 0 && h("small", null, " ", t.inherited(inherited.join(", "))),
+    warnings.map((text) => h("span", { class: "below", lang: "en" }, state("warn", text))));
 }
 
 /** @param {string} target @param {File[]} dropped */

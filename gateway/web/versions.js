@@ -30,7 +30,7 @@ export function versions(model) {
     };
     const cells = [
       h("b", null, `${t.version} ${version}`),
-      state(LEVELS[word] ?? "idle", t.versionStates[word] ?? word),
+      state(LEVELS[word] ?? "idle", t.versionStates[word === "idle" && Number(version) < Number(current) ? "retired" : word] ?? word),
       [added?.at_ms || at_ms ? dateTime(added?.at_ms || at_ms) : "–", added?.by && h("small", { class: "below" }, added.by)],
       nodes.join(", ") || "–",
       isTarget && may("repository.push") && confirmButton(id, verb, label),

@@ -331,7 +331,7 @@ export default {
   badSample: "试用不合格零件",
   versions: "版本",
   added: "添加时间",
-  versionStates: { serving: "服务中", idle: "未服务", canary: "灰度发布中", failed_rollout: "发布失败", rolled_back: "已回滚", removed: "已删除" },
+  versionStates: { serving: "服务中", idle: "不可用", retired: "已退役", canary: "灰度发布中", failed_rollout: "发布失败", rolled_back: "已回滚", removed: "已删除" },
   rollBack: "回滚",
   serveAgain: "重新启用",
   rollBackTo: (n) => `回滚到版本 ${n}`,

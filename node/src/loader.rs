@@ -341,6 +341,8 @@ impl Loader {
         }
         self.list_idle_versions(&scan);
         self.last_scan = scan;
+        // The change may have taken away one side of a rollout.
+        self.follow_rollouts();
     }
 
     fn report_unavailable(&mut self, reason: String, changes: &mut Changes) {
@@ -474,7 +476,7 @@ impl Loader {
                 // Lack of memory is transient, whereas files that fail to load must change before a retry.
                 let is_transient = is_full && !replaces && self.context.pending_loads.is_some();
                 if is_refused {
-                    // Sessions are reopened from the same path, so the previous load must stop serving too.
+                    // Without a snapshot, sessions reopen the same path, so the previous load must stop serving too.
                     self.known_of(&id.name, id.version).loaded = None;
                     self.loaded_ms.remove(id);
                     self.refused.insert(id.clone());
@@ -483,7 +485,7 @@ impl Loader {
                 return Err(reason);
             }
         };
-        let retire = &self.begin_rollout(scan, id, &model, &stamps, retire);
+        let retire = &self.begin_rollout(scan, id, &model, &stamps, retire)?;
         log_loaded(&model, begun, retire);
         let slots = u32::try_from(model.sessions).unwrap_or(u32::MAX);
         loaded_models.serve(Arc::new(model), slots, retire);

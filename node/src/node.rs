@@ -27,6 +27,7 @@ use lineside_node_runtime::{
 };
 use lineside_wire::{
     Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, SharedPipeline,
+    versions::RolloutOutcome,
 };
 use tokio::{sync::watch, time::timeout};
 
@@ -294,6 +295,17 @@ impl Node {
     /// load its version in [`Self::rollouts`].
     pub fn rollouts_elsewhere(&self, reports: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
         self.service.node_state.rollouts.apply_reports(reports, lacking);
+    }
+
+    /// Returns how this node's canaries ended, also those that it no longer lists.
+    #[must_use]
+    pub fn rollout_outcomes(&self) -> Vec<RolloutOutcome> {
+        self.service.node_state.rollouts.outcomes()
+    }
+
+    /// Applies the outcomes of canaries that the cluster has recorded.
+    pub fn set_rollout_outcomes(&self, outcomes: Vec<RolloutOutcome>) {
+        self.service.node_state.rollouts.apply_outcomes(outcomes);
     }
 
     /// Sets the models that the cluster adds to the repository. The loader treats them like local files.

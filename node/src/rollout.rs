@@ -8,8 +8,10 @@
 //!
 //! Each node decides from its own calls and reports the result, which applies to all nodes with the same files and
 //! settings. So there is no coordinator, a single node works on its own, and a version that fails on one node is rolled
-//! back on all moments later. Decisions persist across restarts.
+//! back on all moments later. Decisions persist across restarts, and the cluster's desired state
+//! keeps them for nodes that were away.
 
+mod commands;
 pub(crate) mod decision;
 mod nok_share;
 pub(crate) mod verdicts;
@@ -28,8 +30,7 @@ use lineside_node_repository::{
     settings::{NokDifference, RolloutSteps},
 };
 use lineside_wire::{
-    Fault, FaultCode, ModelInfo, ModelName, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
-    RolloutResult, RolloutState, RolloutStatus, Tensor,
+    ModelInfo, ModelName, ModelVersion, RolloutInfo, RolloutState, Tensor, versions::RolloutOutcome,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -39,6 +40,7 @@ use self::decision::{Decision, Rollout};
 use crate::statistics::now_ms;
 
 pub(crate) use decision::{Route, Side};
+pub(crate) use lineside_wire::versions::ABORTED;
 use verdicts::VerdictLabels;
 
 /// Maximum number of recorded rollouts. A node has a few models, and only the last few versions of each matter.
@@ -50,9 +52,6 @@ const PROMOTED_AT_MS: u64 = 1;
 
 /// Maximum size of the state file: twice that of a full list.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-
-/// The reason listed for a version whose rollout an operator aborted.
-pub(crate) const ABORTED: &str = "taken back on request: `lineside rollout promote` has it take over";
 
 /// The reason listed for a version whose rollout a newer version superseded.
 pub(crate) const SUPERSEDED: &str = "a newer version came before its rollout had ended";
@@ -77,6 +76,9 @@ pub(crate) struct KnownRollout {
     pub(crate) version: ModelVersion,
     /// A digest of the version's file stamps, to recognise it after a restart.
     pub(crate) files: String,
+    /// The content that the canary would have without its rollout settings: deleting those does not repair it.
+    #[serde(default)]
+    plain_content: String,
     pub(crate) info: RolloutInfo,
 }
 
@@ -97,6 +99,7 @@ pub(crate) struct NewRollout<'a> {
     pub(crate) nok: Option<(NokDifference, [VerdictLabels; 2])>,
     pub(crate) files: String,
     pub(crate) content: String,
+    pub(crate) plain_content: String,
 }
 
 /// A rollout in progress.
@@ -162,6 +165,8 @@ struct Known {
     rollouts: Vec<KnownRollout>,
     /// The other nodes' current reports; `None` before the first update.
     peer_reports: Option<Vec<RolloutWord>>,
+    /// The decisions in the cluster's desired state.
+    outcomes: Vec<RolloutWord>,
 }
 
 impl Known {
@@ -181,14 +186,13 @@ impl Known {
 
     /// Returns the other nodes' latest decision on a version with this `content`.
     fn latest_decision(&self, id: &VersionId, content: &str) -> Option<&RolloutWord> {
-        let reports = self.peer_reports.iter().flatten().filter(|report| {
+        let reports = self.peer_reports.iter().flatten().chain(&self.outcomes).filter(|report| {
             report.name == id.name
                 && report.version == id.version
                 && report.info.content == content
                 && report.info.state != RolloutState::Running
         });
-        // A rollback wins a tie, on every node alike.
-        reports.max_by_key(|report| (report.info.at_ms, report.info.state == RolloutState::Back))
+        reports.max_by_key(|report| report.info.rank())
     }
 }
 
@@ -205,7 +209,7 @@ impl Rollouts {
         let rollouts = file.as_ref().and_then(read).unwrap_or_default();
         Arc::new(Self {
             running: ArcSwap::default(),
-            known: Mutex::new(Known { rollouts, peer_reports: None }),
+            known: Mutex::new(Known { rollouts, ..Known::default() }),
             changed,
             file,
         })
@@ -258,8 +262,61 @@ impl Rollouts {
         known.latest_decision(id, content).is_some_and(|report| report.info.state == RolloutState::Proved)
     }
 
+    /// Returns whether this `content` has failed as this version, here or elsewhere, and if so records it for `files`.
+    pub(crate) fn has_failed(&self, id: &VersionId, files: String, content: &str) -> bool {
+        let mut known = self.lock();
+        let own = known.of(id).filter(|own| own.info.content == content || own.plain_content == content);
+        let (own, plain_content) =
+            own.map(|own| (Some(own.info.clone()), own.plain_content.clone())).unwrap_or_default();
+        let elsewhere = known.latest_decision(id, content).map(|report| report.info.clone());
+        let latest = elsewhere.into_iter().chain(own).max_by_key(RolloutInfo::rank);
+        let Some(info) = latest.filter(|info| info.state == RolloutState::Back) else { return false };
+        known.put(KnownRollout { name: id.name.clone(), version: id.version, files, plain_content, info });
+        self.save(&known);
+        true
+    }
+
+    /// Fails the canary below a newer version, and returns its record. It was never promoted, so neither an abort nor
+    /// a rollback may bring it back.
+    pub(crate) fn supersede(&self, newer: &VersionId) -> Option<KnownRollout> {
+        let mut known = self.lock();
+        let canary = known.rollouts.iter_mut().find(|other| {
+            other.name == newer.name
+                && other.version < newer.version
+                && other.info.state == RolloutState::Running
+        })?;
+        // The timestamp stays 0, so that a promotion which this node has missed takes precedence.
+        (canary.info.state, canary.info.reason) = (RolloutState::Back, Some(SUPERSEDED.to_owned()));
+        let canary = canary.clone();
+        self.save(&known);
+        Some(canary)
+    }
+
+    /// Returns the decisions that this node has made or adopted.
+    pub(crate) fn outcomes(&self) -> Vec<RolloutOutcome> {
+        let decided =
+            self.known().into_iter().filter(|it| it.info.state != RolloutState::Running && !it.is_untried());
+        decided.map(|it| RolloutOutcome::new(it.name, it.version, it.info)).collect()
+    }
+
+    /// Applies the decisions in the cluster's desired state.
+    pub(crate) fn apply_outcomes(&self, outcomes: Vec<RolloutOutcome>) {
+        let report = |RolloutOutcome { name, version, rollout, .. }| RolloutWord {
+            member: "the desired state".to_owned(),
+            name,
+            version,
+            info: rollout,
+        };
+        let reports = Vec::from_iter(outcomes.into_iter().map(report));
+        self.lock().outcomes.clone_from(&reports);
+        reports.iter().for_each(|report| self.adopt(report));
+    }
+
     /// Starts a rollout, and replaces any earlier record of the version.
-    pub(crate) fn begin(&self, NewRollout { id, from, steps, nok, files, content }: NewRollout<'_>) {
+    pub(crate) fn begin(
+        &self,
+        NewRollout { id, from, steps, nok, files, content, plain_content }: NewRollout<'_>,
+    ) {
         let (limit, labels) = nok.unzip();
         let mut known = self.lock();
         let lacking = known.peer_reports.is_none().then(Vec::new);
@@ -274,18 +331,9 @@ impl Rollouts {
         let report = known.latest_decision(id, &content).cloned();
         // With a timestamp of 0, any other node's decision takes precedence.
         let info = RolloutInfo { state: RolloutState::Running, from, content, at_ms: 0, reason: None };
-        // A model has one canary at a time. A superseded one was never promoted, so an abort must not bring it back.
-        let is_superseded = |other: &&mut KnownRollout| {
-            other.name == id.name && other.version < id.version && other.info.state == RolloutState::Running
-        };
-        for other in known.rollouts.iter_mut().filter(is_superseded) {
-            let reason = Some(SUPERSEDED.to_owned());
-            other.info =
-                RolloutInfo { state: RolloutState::Back, reason, at_ms: now_ms(), ..other.info.clone() };
-        }
         known.rollouts.retain(|other| other.name != id.name || other.info.state != RolloutState::Running);
         let VersionId { name, version } = id.clone();
-        known.put(KnownRollout { name, version, files, info });
+        known.put(KnownRollout { name, version, files, plain_content, info });
         self.save(&known);
         drop(known);
         self.running.rcu(|all| {
@@ -307,7 +355,7 @@ impl Rollouts {
         // There is no previous version for `from`; another node's report supplies its own.
         let info =
             RolloutInfo { state: RolloutState::Proved, from: version, content, at_ms: 0, reason: None };
-        known.put(KnownRollout { name, version, files, info });
+        known.put(KnownRollout { name, version, files, plain_content: String::new(), info });
         drop(known);
         if let Some(report) = report {
             self.adopt(&report);
@@ -387,8 +435,7 @@ impl Rollouts {
         let id = VersionId { name: report.name.clone(), version: report.version };
         let mut known = self.lock();
         let is_later = |own: &&mut KnownRollout| {
-            let rank = |info: &RolloutInfo| (info.at_ms, info.state == RolloutState::Back);
-            own.info.content == report.info.content && rank(&own.info) < rank(&report.info)
+            own.info.content == report.info.content && own.info.rank() < report.info.rank()
         };
         let Some(own) = known.of(&id).filter(is_later) else { return };
         info!(model = %id.name, version = %id.version, by = report.member, state = report.info.state.as_str(), "follows");
@@ -410,85 +457,9 @@ impl Rollouts {
         let _full = self.changed.try_send(());
     }
 
-    /// Executes an operator's command, if any, and returns the status of the rollouts.
-    pub(crate) fn execute(
-        &self,
-        RolloutParams { model, order }: &RolloutParams,
-    ) -> Result<RolloutResult, Fault> {
-        if let Some(order) = order {
-            self.order(model.as_ref(), *order)?;
-        }
-        let mut rollouts: Vec<_> = self
-            .known()
-            .into_iter()
-            .filter(|known| !known.is_untried() && model.as_ref().is_none_or(|model| *model == known.name))
-            .map(|known| self.status(known))
-            .collect();
-        rollouts.sort_by(|a, b| (&a.model, a.version).cmp(&(&b.model, b.version)));
-        Ok(RolloutResult { rollouts })
-    }
-
-    fn order(&self, model: Option<&ModelName>, order: RolloutOrder) -> Result<(), Fault> {
-        let missing = |text: String| Fault::new(FaultCode::ModelNotFound, text);
-        let name = model.ok_or_else(|| Fault::new(FaultCode::InvalidParams, "a model name is required"))?;
-        let mut known = self.lock();
-        // The command applies to the newest rollout, which is the one that the operator sees.
-        let of_model = known.rollouts.iter_mut().filter(|own| own.name == *name && !own.is_untried());
-        let newest = of_model.max_by_key(|own| own.version);
-        let own = newest.ok_or_else(|| missing(format!("{name} has no canary on this node")))?;
-        let (state, reason) = match (order, own.info.state) {
-            (RolloutOrder::Promote, _) => (RolloutState::Proved, None),
-            (RolloutOrder::Abort, RolloutState::Running | RolloutState::Back) => {
-                (RolloutState::Back, Some(ABORTED.to_owned()))
-            }
-            (RolloutOrder::Abort, RolloutState::Proved) => {
-                let version = own.version;
-                return Err(missing(format!(
-                    "version {version} of {name} is already promoted; `lineside models rollback {name}` \
-                     restores the previous one"
-                )));
-            }
-        };
-        if own.info.state != state {
-            let at_ms = now_ms().max(own.info.at_ms + 1);
-            own.info = RolloutInfo { state, reason, at_ms, ..own.info.clone() };
-            let (id, info) = (VersionId { name: name.clone(), version: own.version }, own.info.clone());
-            info!(model = %id.name, version = %id.version, state = state.as_str(), "rollout changed by an operator");
-            self.decided(&id, &info);
-            self.save(&known);
-        }
-        Ok(())
-    }
-
-    fn status(&self, KnownRollout { name, version, info, .. }: KnownRollout) -> RolloutStatus {
-        let running = self.running(&name).filter(|running| running.id.version == version);
-        let mut status = RolloutStatus {
-            model: name,
-            version,
-            from: info.from,
-            state: info.state,
-            step: String::new(),
-            left_s: 0,
-            calls: 0,
-            failures: 0,
-            reason: info.reason,
-        };
-        if let Some(running) = running {
-            let now = Instant::now();
-            let rollout = running.lock();
-            (status.calls, status.failures) = rollout.counts();
-            if info.state == RolloutState::Running {
-                status.step = rollout.step().map(|step| step.share.to_string()).unwrap_or_default();
-                status.left_s = rollout.left(now).as_secs();
-                status.reason = rollout.waits_for(now);
-            }
-        }
-        status
-    }
-
     /// Returns the reason to list for a rolled-back version.
     pub(crate) fn reason(&self, id: &VersionId) -> Option<String> {
-        self.lock().of(id).map(|known| rollback_reason(&id.name, &known.info))
+        self.lock().of(id).map(|known| rollback_reason(id, &known.info))
     }
 
     /// Adds the rollout state to a listed version, for operators and the other nodes.
@@ -500,12 +471,12 @@ impl Rollouts {
     }
 }
 
-fn rollback_reason(name: &ModelName, info: &RolloutInfo) -> String {
+fn rollback_reason(VersionId { name, version }: &VersionId, info: &RolloutInfo) -> String {
     match info.reason.as_deref() {
         Some(ABORTED) | None => ABORTED.to_owned(),
         Some(SUPERSEDED) => SUPERSEDED.to_owned(),
         Some(reason) => format!(
-            "rolled back to version {}, as this one was worse: {reason}. `lineside rollout promote {name}` \
+            "failed as a canary beside version {}: {reason}. `lineside rollout promote {name} --version {version}` \
              promotes it anyway",
             info.from
         ),

@@ -223,7 +223,7 @@ impl Service for NodeService {
             method::MODELS_LOAD => node_state.command(&call.params, call.reply, Command::Load),
             method::MODELS_UNLOAD => node_state.command(&call.params, call.reply, Command::Unload),
             method::MODELS_ROLLOUT => {
-                let done = decode_part(&call.params).and_then(|params| node_state.rollouts.execute(&params));
+                let done = decode_part(&call.params).and_then(|params| self.rollout(&params));
                 match done {
                     Ok(result) => call.reply.answer(&result, None, PayloadBuilder::new()),
                     Err(fault) => call.reply.fail(&fault, None),

@@ -49,6 +49,27 @@ def test_a_change_that_misses_the_active_member_fails_and_the_newer_standby_take
     pair.check()
 
 
+def test_the_end_of_a_canary_is_confirmed_like_any_change(pair):
+    def push_canary():
+        pair.press.command("models", "push", pair.home / "models/other", "--name", "reader", "--canary", "50")
+        pair.settle()
+
+    pair.start_line("modbus")
+    pair.press.command("stations", "switch", NAME, "--to", "weld")
+    push_canary()
+    with pair.without_peer("press"):
+        pair.wait_until_down("weld")
+        done = pair.press.run("rollout", "abort", "reader", timeout=3 * TIMEOUT_S)
+        assert done.returncode == 3 and "weld does not respond" in done.stderr, done
+    pair.settle()
+    for order, model in [("abort", "reader"), ("promote", "other")]:
+        push_canary()
+        pair.press.command("rollout", order, "reader")
+        assert {one.model for one in pair.convey(5)} == {model}
+    pair.settle()
+    pair.check()
+
+
 def test_a_member_that_cannot_fetch_a_model_hands_over_and_then_cannot_be_forced(pair):
     pair.start_line("modbus")
     pair.press.command("stations", "switch", NAME, "--to", "weld")

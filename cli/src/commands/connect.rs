@@ -1,5 +1,6 @@
 //! How a command finds the running cluster: whom it asks, and as who.
 
+mod admin;
 mod retry;
 
 use std::{
@@ -15,6 +16,7 @@ use lineside_certs::{Clock, Credentials, IDENTITY_DIRECTORY, Identity, IdentityE
 use lineside_client::{AskError, Client, ConnectError};
 use lineside_wire::{Empty, FaultCode, MemberRow, MembersResult, method};
 
+pub(crate) use self::admin::admin;
 use super::certs::local_authority::unusable_identity;
 use crate::{
     config::{ADDRESS_FILE, Config, DEFAULT_PORT},
@@ -99,14 +101,21 @@ impl ConnectArgs {
         if let Some(method) = method {
             check_role(&identity.identity(), method)?;
         }
-        let addresses = addresses(&self.connect, &config)?;
-        runtime()?.block_on(async {
-            let client = connect(&identity, &addresses.found).await?;
-            let outcome = command(&client).await;
-            client.close().await;
-            outcome
-        })
+        run_as(&identity, &addresses(&self.connect, &config)?.found, command)
     }
+}
+
+fn run_as(
+    identity: &Credentials,
+    addresses: &[String],
+    command: impl AsyncFnOnce(&Client) -> Outcome,
+) -> Outcome {
+    runtime()?.block_on(async {
+        let client = connect(identity, addresses).await?;
+        let outcome = command(&client).await;
+        client.close().await;
+        outcome
+    })
 }
 
 /// What a command connects with.

@@ -141,8 +141,7 @@ fn find<'a>(
     let fits = |model: &&ModelInfo| {
         model.name.as_str() == name && version.is_none_or(|version| version == model.version)
     };
-    let best =
-        models.iter().filter(fits).max_by_key(|model| (model.state == ModelState::Ready, model.version));
+    let best = models.iter().filter(fits).max_by_key(|model| model.precedence());
     best.ok_or_else(|| {
         let mut names: Vec<_> =
             models.iter().map(|model| format!("{} {}", model.name, model.version)).collect();

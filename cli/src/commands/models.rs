@@ -1,5 +1,6 @@
 //! `lineside models`: what the cluster can run, and what a repository holds.
 
+mod canary;
 mod change;
 mod check;
 mod child;
@@ -13,7 +14,7 @@ mod pull;
 mod push;
 mod sign;
 mod teach;
-mod versions;
+pub(super) mod versions;
 
 pub(crate) use list::size;
 

@@ -1,19 +1,25 @@
-//! `lineside rollout`: how new versions do beside the ones before, and a person's word on it.
+//! `lineside rollout`: shows, promotes and aborts canaries.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
+use lineside_member::PairChange;
 use lineside_mesh::Destination;
 use lineside_wire::{
-    FaultCode, MemberRow, ModelName, NodeId, Role, RolloutOrder, RolloutParams, RolloutResult, RolloutState,
-    RolloutStatus, method,
+    FaultCode, MemberRow, ModelInfo, ModelName, ModelVersion, NodeId, Role, RolloutOrder, RolloutParams,
+    RolloutResult, RolloutState, RolloutStatus, method,
+    versions::{RolloutRequest, Stage, explain},
 };
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::connect::{ConnectArgs, label, members, not_answered};
+use super::{
+    connect::{ConnectArgs, label, members, not_answered},
+    models::versions::{LOAD_TIMEOUT, listed, wait, who_serves},
+    stations,
+};
 use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table},
@@ -27,9 +33,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) enum RolloutCommand {
     /// Show the progress and results of canaries on each node
     Status(StatusArgs),
-    /// Promote the new version now, even if it was rolled back
+    /// Promote the running canary now, or a failed one that --version names
     Promote(OrderArgs),
-    /// Roll back to the previous version
+    /// Fail the running canary, so that the serving version takes all requests
     Abort(OrderArgs),
 }
 
@@ -49,6 +55,9 @@ pub(crate) struct StatusArgs {
 pub(crate) struct OrderArgs {
     /// The model's name
     model: ModelName,
+    /// The canary's version [default: the one that is running]
+    #[arg(long = "version", id = "model_version", value_name = "N")]
+    version: Option<ModelVersion>,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -67,16 +76,16 @@ struct NodeRollout {
 impl RolloutCommand {
     /// Shows the rollouts, or decides one.
     pub(crate) fn run(self) -> Outcome {
-        let (model, order, connect, format) = match self {
-            Self::Status(StatusArgs { model, connect, format }) => (model, None, connect, format),
-            Self::Promote(OrderArgs { model, connect, format }) => {
-                (Some(model), Some(RolloutOrder::Promote), connect, format)
+        let (model, order, version, connect, format) = match self {
+            Self::Status(StatusArgs { model, connect, format }) => (model, None, None, connect, format),
+            Self::Promote(OrderArgs { model, version, connect, format }) => {
+                (Some(model), Some(RolloutOrder::Promote), version, connect, format)
             }
-            Self::Abort(OrderArgs { model, connect, format }) => {
-                (Some(model), Some(RolloutOrder::Abort), connect, format)
+            Self::Abort(OrderArgs { model, version, connect, format }) => {
+                (Some(model), Some(RolloutOrder::Abort), version, connect, format)
             }
         };
-        let params = RolloutParams { model, order };
+        let params = RolloutRequest::from(RolloutParams { model, order: None });
         connect.run_for(Some(method::MODELS_ROLLOUT), async move |client| {
             let list = members(client).await?;
             let known = || {
@@ -88,24 +97,116 @@ impl RolloutCommand {
                 let what = format!("no node has the model {name}");
                 return Err(Failure::new(Exit::Failure, what, "", "`lineside models` lists the models"));
             }
-            let rollouts = ask(client, &list.members, &params).await?;
+            let rows = match params.model.as_ref().zip(order) {
+                Some((name, order)) => Box::pin(decide(client, list.members, (name, version), order)).await?,
+                None => list.members,
+            };
+            let rollouts = ask(client, &rows, &params).await?;
             match format.output {
                 Format::Json => output::json(&rollouts)?,
                 Format::Table if rollouts.is_empty() => {
-                    output::note("no canary is running: `rollout` in a model's settings enables canaries");
+                    output::note("no canary is running: `lineside models push --canary PERCENT` starts one");
                 }
-                Format::Table => output::data(table(&rollouts))?,
+                Format::Table => output::data(table(&rollouts, &rows))?,
             }
             Ok(Exit::Ok)
         })
     }
 }
 
+/// Promotes or aborts a canary, and waits until nodes and pairs have followed. Returns the members after that.
+async fn decide(
+    client: &Client,
+    rows: Vec<MemberRow>,
+    (name, named): (&ModelName, Option<ModelVersion>),
+    order: RolloutOrder,
+) -> Result<Vec<MemberRow>, Failure> {
+    let version = canary(&rows, (name, named), order)?;
+    let mut request = RolloutRequest::from(RolloutParams { model: Some(name.clone()), order: Some(order) });
+    (request.version, request.force) = (Some(version), named.is_some());
+    // A node of 0.6.0 applies the command to its newest record, so only nodes that list this canary get it.
+    let is_it =
+        |own: &ModelInfo| own.name == *name && own.version == version && own.rollout_state().is_some();
+    let holders = rows.into_iter().filter(|row| row.member.iter().flat_map(|it| &it.models).any(is_it));
+    ask(client, &Vec::from_iter(holders), &request).await?;
+    let withdrawn = [version].into();
+    let change = match order {
+        RolloutOrder::Promote => PairChange::Promoted(name, version),
+        RolloutOrder::Abort => PairChange::Withdrawn(name, &withdrawn),
+    };
+    let is_done = |rows: &[MemberRow]| match order {
+        RolloutOrder::Promote => matches!(stage(rows, name, version), Stage::Serving | Stage::Retired),
+        RolloutOrder::Abort => !listed(rows, name).any(|(_, own)| is_it(own) && own.takes_requests()),
+    };
+    let (rows, is_done) = wait(client, LOAD_TIMEOUT, is_done).await?;
+    if !is_done {
+        let what = "the change is recorded, and has not taken effect everywhere";
+        return Err(Failure::new(
+            Exit::Failure,
+            what,
+            who_serves(&rows, name),
+            format!("`lineside models {name}` says why"),
+        ));
+    }
+    stations::confirm(client, change, None).await?;
+    Ok(rows)
+}
+
+/// Finds the version that a command is for.
+fn canary(
+    rows: &[MemberRow],
+    (name, named): (&ModelName, Option<ModelVersion>),
+    order: RolloutOrder,
+) -> Result<ModelVersion, Failure> {
+    let rejected = |why: String, remedy: String| {
+        Failure::new(Exit::Failure, format!("no canary of {name} is running"), why, remedy)
+    };
+    let candidates =
+        listed(rows, name).map(|(_, own)| own).filter(|own| own.takes_requests() || !own.is_stable());
+    let newest = candidates.max_by_key(|own| (own.version, own.rollout_state().is_some()));
+    let newest = newest.filter(|own| own.rollout_state().is_some()).map(|own| own.version);
+    if let Some(named) = named.filter(|named| Some(*named) != newest) {
+        let remedy = format!("`lineside models rollback {name} --to {named}` serves an earlier version");
+        return Err(Failure::new(
+            Exit::Failure,
+            format!("{name} version {named} is not a canary"),
+            who_serves(rows, name),
+            remedy,
+        ));
+    }
+    let version = newest.ok_or_else(|| {
+        rejected(who_serves(rows, name), "`lineside models push --canary PERCENT` starts one".to_owned())
+    })?;
+    match (order, stage(rows, name, version)) {
+        (RolloutOrder::Promote, Stage::Failed) if named.is_none() => Err(rejected(
+            format!("version {version} has failed"),
+            format!("add --version {version} to promote it anyway"),
+        )),
+        (RolloutOrder::Abort, Stage::Serving) => Err(rejected(
+            format!("version {version} is already promoted"),
+            format!("`lineside models rollback {name}` restores the previous one"),
+        )),
+        // A script's command may come just after the nodes' own decision.
+        (RolloutOrder::Promote, stage @ Stage::Serving) | (RolloutOrder::Abort, stage @ Stage::Failed) => {
+            output::note(format_args!(
+                "no canary of {name} is running: version {version} is already {}",
+                stage.name()
+            ));
+            Ok(version)
+        }
+        _ => Ok(version),
+    }
+}
+
+fn stage(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> Stage {
+    Stage::of(version, &Vec::from_iter(listed(rows, name).map(|(_, own)| own)))
+}
+
 /// Asks every node. Of an order it is enough that one takes it: the others follow that one.
 async fn ask(
     client: &Client,
     rows: &[MemberRow],
-    params: &RolloutParams,
+    params: &RolloutRequest,
 ) -> Result<Vec<NodeRollout>, Failure> {
     let is_node =
         |row: &&MemberRow| row.role == Some(Role::Node) && row.state.parse().is_ok_and(Standing::is_present);
@@ -141,7 +242,7 @@ async fn ask(
     }
 }
 
-fn table(rollouts: &[NodeRollout]) -> Table {
+fn table(rollouts: &[NodeRollout], rows: &[MemberRow]) -> Table {
     let head = ["MODEL", "VERSION", "NODE", "STATE", "GETS", "CALLS", "FAILED", "NEXT", "REASON"];
     let mut table = Table::new(head).right([5, 6]);
     for NodeRollout { name, rollout, .. } in rollouts {
@@ -154,16 +255,22 @@ fn table(rollouts: &[NodeRollout]) -> Table {
         // Nobody counts any more: its reason says what there was.
         let counted =
             |count: &u64| if *state == RolloutState::Running { count.to_string() } else { String::new() };
+        let stage = match (state, stage(rows, model, *version)) {
+            (RolloutState::Running, _) => Stage::Canary,
+            (RolloutState::Back, _) => Stage::Failed,
+            (RolloutState::Proved, Stage::Serving | Stage::Canary) => Stage::Serving,
+            (RolloutState::Proved, _) => Stage::Retired,
+        };
         table.row([
             model.to_string(),
             format!("{version} after {from}"),
             name.clone(),
-            state.as_str().to_owned(),
+            stage.name().to_owned(),
             step.clone(),
             counted(calls),
             counted(failures),
             next,
-            reason.clone().unwrap_or_default(),
+            reason.as_deref().map_or("", explain).to_owned(),
         ]);
     }
     table
@@ -171,8 +278,6 @@ fn table(rollouts: &[NodeRollout]) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use lineside_wire::ModelVersion;
-
     use super::*;
 
     #[test]
@@ -189,10 +294,10 @@ mod tests {
             reason: None,
         };
         let rollouts = [NodeRollout { name: "press".to_owned(), node: NodeId::from_bytes([1; 16]), rollout }];
-        let text = table(&rollouts).to_string();
+        let text = table(&rollouts, &[]).to_string();
         let cells: Vec<_> = text.lines().nth(1).unwrap().split("  ").map(str::trim).collect();
         let cells: Vec<_> = cells.into_iter().filter(|cell| !cell.is_empty()).collect();
-        assert_eq!(cells, ["weld", "3 after 2", "press", "running", "10%", "17", "1", "in 42 s", "-"]);
+        assert_eq!(cells, ["weld", "3 after 2", "press", "canary", "10%", "17", "1", "in 42 s", "-"]);
         let json = serde_json::to_value(&rollouts).unwrap();
         assert_eq!((&json[0]["name"], &json[0]["step"]), (&"press".into(), &"10%".into()));
     }

@@ -60,6 +60,7 @@ mod trigger_kind;
 mod trust;
 mod usage;
 mod verdict;
+pub mod versions;
 
 pub use activity::*;
 pub use calls::{

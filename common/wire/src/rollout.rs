@@ -52,7 +52,7 @@ pub struct RolloutInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutOrder {
-    /// Promotes the new version immediately, even if it was rolled back.
+    /// Promotes the running canary immediately.
     Promote,
     /// Rolls back to the previous version.
     Abort,

@@ -169,6 +169,9 @@ async fn read_raw(
 ) -> Result<InferRequest, Rejection> {
     let models = ctx.described(target).await;
     let model = models::find(&models, &target.model, target.version.as_deref())?;
+    if model.inputs.is_empty() && !model.takes_requests() {
+        return Err(models::not_ready(model).into());
+    }
     let mut request = oip::raw_request(model, &body)?;
     // The version is left to the nodes unless the client named one: the list may be a moment old.
     request.params.version = target.version.is_some().then_some(model.version);

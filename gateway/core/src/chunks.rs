@@ -272,8 +272,8 @@ impl<'a> LargeRequest<'a> {
 /// Returns the splitter for a call, and the memory reserved for its copies; `None` if the call runs whole.
 async fn plan(dispatcher: &Dispatcher, call: &InferCall) -> Result<Option<(Splitter, Reservation)>, Fault> {
     let models = dispatcher.cluster.models();
-    let latest = models.iter().filter(|model| may_serve(model, call)).max_by_key(|model| model.version);
-    let Some((model, kind)) = latest.and_then(|model| Some((model, Kind::of(model, call.params.task)?)))
+    let serving = models.iter().filter(|model| may_serve(model, call)).max_by_key(|model| model.precedence());
+    let Some((model, kind)) = serving.and_then(|model| Some((model, Kind::of(model, call.params.task)?)))
     else {
         return Ok(None);
     };

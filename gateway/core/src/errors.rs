@@ -4,7 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use lineside_balancer::CallError;
-use lineside_wire::{Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId, image_check};
+use lineside_wire::{
+    Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId, image_check, versions::explain,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -67,7 +69,14 @@ pub fn timed_out(text: &str) -> Fault {
 }
 
 /// Converts a call's error to the fault that this gateway's clients expect. `models` returns the cluster's models.
-pub(crate) fn call_fault(error: &CallError, models: impl FnOnce() -> Arc<[ModelInfo]>) -> Fault {
+pub(crate) fn call_fault(error: &CallError, models: impl Fn() -> Arc<[ModelInfo]>) -> Fault {
+    // The balancer knows only what nodes list.
+    if let CallError::UnknownModel { model, .. } = error
+        && let Some(known) = models().iter().find(|known| known.name == *model && !known.takes_requests())
+    {
+        let text = format!("{model} is unavailable: {}", known.reason.as_deref().unwrap_or_default());
+        return Fault::new(FaultCode::ModelUnavailable, text).retry_after_ms(1_000);
+    }
     if let CallError::UnknownVersion { model, version } = error {
         return unknown_version(&models(), model.as_str(), &version.to_string());
     }
@@ -76,7 +85,7 @@ pub(crate) fn call_fault(error: &CallError, models: impl FnOnce() -> Arc<[ModelI
         && let Some(why) =
             models().iter().find(|known| known.name == *model).and_then(|known| known.reason.as_ref())
     {
-        fault.message = format!("{}: {why}", fault.message);
+        fault.message = format!("{}: {}", fault.message, explain(why));
     }
     if matches!(error, CallError::AllBusy { .. }) {
         fault.message.push_str(NODE_CAPACITY);

@@ -17,7 +17,7 @@ use crate::{
     },
     cluster::{
         Cluster,
-        models::{find, takes_requests},
+        models::{find, not_ready, takes_requests},
     },
     dispatch::Dispatcher,
     routing::{self, TargetCheck},
@@ -60,6 +60,20 @@ impl Gateway {
     /// Whether a request for this listed model would be served now, by a node or by a target.
     pub fn is_ready(&self, model: &ModelInfo) -> bool {
         self.shared.routing.is_ready(&*self.cluster, model)
+    }
+
+    /// Finds a model whose requests would be served now.
+    ///
+    /// # Errors
+    /// It is unknown, or unavailable.
+    pub fn find_ready<'a>(
+        &self,
+        models: &'a [ModelInfo],
+        name: &str,
+        version: Option<&str>,
+    ) -> Result<&'a ModelInfo, Fault> {
+        let model = find(models, name, version)?;
+        if self.is_ready(model) { Ok(model) } else { Err(not_ready(model)) }
     }
 
     /// Sends a test request with synthetic input to each target of this upstream, or of all upstreams.

@@ -112,7 +112,8 @@ impl GrpcInferenceService for Inference {
         let ModelMetadataRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = find(&models, &name, non_empty(&version)).map_err(status::of_fault)?;
+        let model =
+            self.0.gateway.find_ready(&models, &name, non_empty(&version)).map_err(status::of_fault)?;
         let metadata = ModelMetadata::of(model, &models).map_err(status::of_fault)?;
         Ok(Response::new(models::metadata(&metadata)))
     }
@@ -135,7 +136,8 @@ impl GrpcInferenceService for Inference {
         let ModelConfigRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = find(&models, &name, non_empty(&version)).map_err(status::of_fault)?;
+        let model =
+            self.0.gateway.find_ready(&models, &name, non_empty(&version)).map_err(status::of_fault)?;
         Ok(Response::new(ModelConfigResponse { config: Some(models::config(ModelConfig::of(model))) }))
     }
 

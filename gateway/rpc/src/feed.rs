@@ -392,8 +392,10 @@ fn summarise(model: &ModelInfo) -> ModelInfo {
         output: Some(TaskOutput { missed_defects_unknown, ..TaskOutput::default() }),
         ..TaskInfo::default()
     }));
-    let engine = (on_demand || !tasks.is_empty())
-        .then(|| Box::new(EngineInfo { on_demand, tasks, ..EngineInfo::default() }));
+    let rollout =
+        model.engine.as_ref().filter(|_| !model.is_stable()).and_then(|engine| engine.rollout.clone());
+    let engine = (on_demand || !tasks.is_empty() || rollout.is_some())
+        .then(|| Box::new(EngineInfo { on_demand, rollout, tasks, ..EngineInfo::default() }));
     ModelInfo {
         name: model.name.clone(),
         version: model.version,

@@ -79,7 +79,7 @@ impl Commands<'_> {
     }
 
     /// Takes the versions above `to` out of service. Without `to`, the target is the highest version below the one that
-    /// serves. Versions in `broken` do not load or failed their rollout, and are no target.
+    /// serves, and never a failed one. Versions in `broken` do not load, and are no target.
     ///
     /// # Errors
     /// No member that is present has the target: nothing would serve.
@@ -95,6 +95,7 @@ impl Commands<'_> {
         let above = self.all_versions(name).into_iter().filter(|version| target < *version).filter(is_active);
         let above: Vec<_> = above.map(|version| (version, self.content(name, version))).collect();
         let (content, author) = (self.content(name, target), self.author(name));
+        self.desired.override_failure(name, target, author.now_ms);
         let mut change = self.desired.change(name, ModelAction::Rollback, author);
         change.set(target, VersionState::Active, content, None);
         for (version, content) in &above {
@@ -128,20 +129,20 @@ impl Commands<'_> {
             Some(to) if !there.contains(&to) => Err(rejected(format!(
                 "no running member has {name} version {to}, or it was removed; {history}"
             ))),
-            Some(to) if broken.contains(&to) => Err(rejected(format!(
-                "{name} version {to} does not load or did not pass its rollout; `lineside models {name}` says why"
-            ))),
+            Some(to) if broken.contains(&to) => {
+                Err(rejected(format!("{name} version {to} does not load; `lineside models {name}` says why")))
+            }
             Some(to) => Ok(to),
             None => {
                 let serving = self.inventory.serving(name).map(|holding| holding.copy.version);
                 // Right after a rollback, the version that it took out may still be reported as serving.
-                let current = serving.filter(|version| state(*version) == VersionState::Active).max();
+                let current = serving.filter(|version| self.desired.may_serve(name, *version)).max();
                 let current = current.ok_or_else(|| {
                     rejected(format!("no version of {name} serves now: name the target with --to; {history}"))
                 })?;
                 let mut earlier = there.range(..current).rev().copied();
                 let target = earlier
-                    .find(|version| state(*version) == VersionState::Active && !broken.contains(version));
+                    .find(|version| self.desired.may_serve(name, *version) && !broken.contains(version));
                 target.ok_or_else(|| {
                     rejected(format!(
                         "no running member has a usable version of {name} before {current}: push the earlier file \

@@ -3,11 +3,13 @@
 //! Pure. Per version the entry with the higher revision wins, and histories are united. Merging is commutative, associative
 //! and idempotent, so members that have exchanged their states have the same one, whatever the order was.
 
+mod outcomes;
+
 use std::{collections::BTreeMap, ops::Bound};
 
 use lineside_wire::{
     ContentHash, DesiredModel, DesiredParams, DesiredResult, DesiredVersion, HistoryEntry, ModelAction,
-    ModelName, ModelVersion, NodeId, Revision, VersionState,
+    ModelName, ModelVersion, NodeId, Revision, VersionState, versions::RolloutOutcome,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +27,8 @@ const HISTORY_MAX: usize = 32;
 /// Longest name of a caller, in characters.
 const BY_CHARS_MAX: usize = 200;
 
-/// Models in one page of `models.desired`: at 45 KiB each at most, they fit the 2 MiB of a response.
-const PAGE_MODELS: usize = 32;
+/// Models in one page of `models.desired`: at 83 KiB each at most, they fit the 2 MiB of a response.
+const PAGE_MODELS: usize = 24;
 
 /// The counter of versions that were found before anything was known of their model. Every command counts higher, so a
 /// machine that starts alone with an old repository never outranks one.
@@ -47,6 +49,9 @@ pub struct Author<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredState {
     models: BTreeMap<ModelName, DesiredModel>,
+    /// Apart from `models`, so that the same entry from a member of 0.6.0 cannot replace them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    outcomes: BTreeMap<ModelName, Vec<RolloutOutcome>>,
 }
 
 impl DesiredState {
@@ -66,7 +71,8 @@ impl DesiredState {
         };
         history.extend(other.history.iter().map(clipped));
         history.sort_unstable();
-        history.dedup();
+        // Several members may record the end of one canary, each by its own clock.
+        history.dedup_by_key(|line| (line.revision, line.version, line.action, line.manifest));
         history.drain(..history.len().saturating_sub(HISTORY_MAX));
         // Every member drops the same one, so they still agree.
         if self.models.len() > DESIRED_MODELS_MAX {
@@ -157,8 +163,16 @@ impl DesiredState {
         action: ModelAction,
         author: Author<'a>,
     ) -> Change<'a> {
-        let counter = self.counter(name).max(FIRST_COUNTER).saturating_add(1);
-        self.change_at(counter, name, action, author)
+        self.change_at(self.next_counter(name), name, action, author)
+    }
+
+    fn next_counter(&self, name: &ModelName) -> u64 {
+        // The end of a canary has a line in the history, but no entry.
+        let last = self.models.get(name).and_then(|model| model.history.last());
+        self.counter(name)
+            .max(last.map_or(0, |line| line.revision.counter))
+            .max(FIRST_COUNTER)
+            .saturating_add(1)
     }
 
     pub(crate) fn change_at<'a>(

@@ -46,8 +46,7 @@ impl Differences<'_> {
     pub fn without_replica(&self) -> Vec<Diagnostic> {
         let lost = |DesiredModel { name, versions, history }: &DesiredModel| {
             let mut versions = versions.iter().map(|entry| entry.version);
-            let version =
-                versions.rfind(|version| self.desired.state(name, *version) == VersionState::Active)?;
+            let version = versions.rfind(|version| self.desired.may_serve(name, *version))?;
             history.iter().find(|line| line.version == version && line.action == ModelAction::Push)?;
             let held = self
                 .inventory

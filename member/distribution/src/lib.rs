@@ -15,6 +15,7 @@
 //!
 //! This crate knows no socket, no HTTP and no ONNX Runtime.
 
+mod canary;
 mod commands;
 mod desired;
 mod differences;
@@ -34,6 +35,7 @@ mod scaling;
 mod simulation;
 mod store;
 
+pub use canary::{with_canary, without_canary};
 pub use commands::Commands;
 pub use desired::{Author, Change, DESIRED_MODELS_MAX, DesiredState};
 pub use differences::Differences;

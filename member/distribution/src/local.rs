@@ -188,6 +188,12 @@ impl LocalFiles {
         ignored
     }
 
+    /// The content of a version in the repository when it last served.
+    #[must_use]
+    pub fn manifest(&self, name: &ModelName, version: ModelVersion) -> Option<ContentHash> {
+        self.get(name, version)?.manifest
+    }
+
     fn get(&self, name: &ModelName, version: ModelVersion) -> Option<&TrackedFile> {
         self.models.get(name)?.iter().find(|file| file.version == version)
     }

@@ -17,7 +17,10 @@ use lineside_member_control::{
     },
     cordon::OperatorOrders,
     data_dir::state_directory,
-    models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, keep_station_pins, rollouts},
+    models::{
+        Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, follow_desired, keep_station_pins,
+        rollouts,
+    },
     replication::ServerDriver,
 };
 use lineside_member_serving::{
@@ -48,6 +51,14 @@ impl RunningMember {
             let own = local.state().node;
             background.spawn(rollouts::follow(node.clone(), own, Arc::clone(cluster_state)));
             background.spawn(isolated_models::follow(node, own, Arc::clone(cluster_state)));
+        }
+        // A member that distributes models has the desired state already.
+        if self.service.pieces.is_none() && local.state().gateway {
+            background.spawn(Box::pin(follow_desired(
+                local.state().node,
+                mesh.clone(),
+                Arc::clone(cluster_state),
+            )));
         }
         let announced = announcements::announce_changes(Arc::clone(local), node.clone(), discovery.clone());
         background.spawn(announced);

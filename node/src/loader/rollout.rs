@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use lineside_node_repository::{Scan, Stamps, VersionId, digest::Sha256, settings::Versions};
+use lineside_node_repository::{
+    Scan, Stamps, VersionId,
+    digest::Sha256,
+    settings::{Settings, Versions},
+};
 use lineside_wire::{ModelName, ModelVersion, RolloutState};
 
 use super::{Loader, LoaderContext, is_by_order};
@@ -11,11 +15,16 @@ use crate::{
     rollout::{ABORTED, KnownRollout, NewRollout, Rollouts, verdicts::VerdictLabels},
 };
 
+/// Identifies a model with these settings on every node.
+fn content_hash(model: &Model, settings: &Settings) -> String {
+    Sha256::of(format!("{}\n{}", model.info.sha256, model.tasks.identity(settings)).as_bytes())
+}
+
 impl Loader {
     /// Restores the persisted rollouts: a rollback stays in effect, and an unfinished rollout restarts.
     pub(super) fn restore_rollouts(&mut self, scan: &mut Scan) {
         let rollouts = Arc::clone(&self.context.rollouts);
-        for KnownRollout { name, version, files, info } in rollouts.known() {
+        for KnownRollout { name, version, files, info, .. } in rollouts.known() {
             let id = VersionId { name: name.clone(), version };
             // The rollout is in progress, whatever the repository holds.
             if rollouts.compares(&id) {
@@ -23,12 +32,15 @@ impl Loader {
             }
             scan.look_at(&name, [version]);
             let present = scan.stamps(&id);
-            // An empty repository may be mounted later.
-            if present.is_none() && scan.is_empty {
+            // An empty repository may be mounted later. A canary whose baseline is here then simply starts again.
+            let can_restart = info.state == RolloutState::Running && scan.of(&name).contains_key(&info.from);
+            if present.is_none() && scan.is_empty && !can_restart {
                 continue;
             }
             let stamps = present.filter(|stamps| stamps.digest() == files).cloned();
             match info.state {
+                // Touched or copied files may still have the content that failed.
+                RolloutState::Back if stamps.is_none() && present.is_some() => {}
                 _ if stamps.is_none() => rollouts.forget(&id),
                 RolloutState::Back => self.known_of(&name, version).rolled_back = stamps,
                 RolloutState::Running if scan.of(&name).contains_key(&info.from) => {
@@ -40,7 +52,7 @@ impl Loader {
     }
 
     /// Starts a rollout for a version that is about to serve, if its settings configure one. Returns the versions to
-    /// retire.
+    /// retire, or the reason if this content has failed as a canary before.
     pub(super) fn begin_rollout(
         &mut self,
         scan: &Scan,
@@ -48,7 +60,7 @@ impl Loader {
         model: &Model,
         stamps: &Stamps,
         retire: &[ModelVersion],
-    ) -> Vec<ModelVersion> {
+    ) -> Result<Vec<ModelVersion>, String> {
         let rollouts = Arc::clone(&self.context.rollouts);
         let loaded_models = Arc::clone(&self.context.loaded_models);
         let serving = loaded_models.find(&id.name, None).ok().map(|model| model.id.version);
@@ -58,33 +70,38 @@ impl Loader {
         let can = model.generator.is_none() && model.sequences.is_none();
         let is_named = matches!(scan.policy(&id.name), Some(Versions::Only(_)));
         let files = stamps.digest();
-        let content = Sha256::of(
-            format!("{}\n{}", model.info.sha256, model.tasks.identity(&model.settings)).as_bytes(),
-        );
+        let content = content_hash(model, &model.settings);
+        if rollouts.has_failed(id, files.clone(), &content) {
+            let known = self.known_of(&id.name, id.version);
+            (known.rolled_back, known.pinned) = (Some(stamps.clone()), false);
+            return Err(rollouts.reason(id).unwrap_or_default());
+        }
+        if let Some(superseded) = rollouts.supersede(id) {
+            let canary = VersionId { name: superseded.name, version: superseded.version };
+            self.known_of(&id.name, canary.version).rolled_back = scan.stamps(&canary).cloned();
+        }
+        // The baseline of an earlier canary, also of one that was decided while this node was away.
+        let older = self.known.get_mut(&id.name).into_iter().flat_map(|known| known.range_mut(..id.version));
+        if rollouts.running(&id.name).is_none_or(|running| running.id.version <= id.version) {
+            older.for_each(|(_, known)| known.kept = false);
+        }
         let is_wanted = can && !is_named && !steps.as_slice().is_empty();
         match from.filter(|_| is_wanted && !rollouts.is_promoted(id, &files, &content)) {
             Some(from) => {
                 self.known_of(&id.name, from).kept = true;
-                if let Some(superseded) =
-                    rollouts.running(&id.name).filter(|running| running.id.version < id.version)
-                {
-                    let known = self.known_of(&id.name, superseded.id.version);
-                    known.rolled_back.clone_from(&known.loaded);
-                }
                 loaded_models.prefer(&id.name, Some(from));
                 let stable = loaded_models.find(&id.name, Some(from)).map(|old| VerdictLabels::of(&old.info));
                 let labels = [stable.unwrap_or_default(), VerdictLabels::of(&model.info)];
                 let nok = model.settings.rollout_nok_difference.map(|limit| (limit, labels));
-                rollouts.begin(NewRollout { id, from, steps, nok, files, content });
-                retire.iter().copied().filter(|version| *version != from).collect()
+                let mut plain = Settings::clone(&model.settings);
+                (plain.rollout, plain.rollout_nok_difference) = Default::default();
+                let plain_content = content_hash(model, &plain);
+                rollouts.begin(NewRollout { id, from, steps, nok, files, content, plain_content });
+                Ok(retire.iter().copied().filter(|version| *version != from).collect())
             }
             None => {
                 // The version takes over at once, even from a canary.
-                if let Some(running) =
-                    rollouts.running(&id.name).filter(|running| running.id.version <= id.version)
-                {
-                    self.known_of(&id.name, running.from).kept = false;
-                    rollouts.forget(&running.id);
+                if rollouts.running(&id.name).is_some_and(|running| running.id.version <= id.version) {
                     rollouts.remove(&id.name);
                     loaded_models.prefer(&id.name, None);
                 }
@@ -94,7 +111,7 @@ impl Loader {
                         rollouts.took_over(id, files, content);
                     }
                 }
-                retire.to_vec()
+                Ok(retire.to_vec())
             }
         }
     }
@@ -129,6 +146,8 @@ impl Loader {
             }
         }
         self.list_idle_versions(&scan);
+        // Where both versions stay loaded, nothing else announces the decision.
+        self.context.loaded_models.notify();
         self.last_scan = scan;
     }
 
@@ -136,7 +155,7 @@ impl Loader {
     fn decided_rollouts(&mut self, rollouts: &Rollouts) -> BTreeSet<ModelName> {
         let mut running: BTreeSet<_> = rollouts.all_running().into_iter().collect();
         let mut changed = BTreeSet::new();
-        for KnownRollout { name, version, files, info } in rollouts.known() {
+        for KnownRollout { name, version, files, info, .. } in rollouts.known() {
             let id = (name, version);
             let was_running = running.contains(&id);
             if info.state == RolloutState::Running {

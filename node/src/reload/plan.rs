@@ -198,15 +198,13 @@ impl<S: PartialEq> Planner<'_, S> {
         self.is(version, |known| !known.requested && known.loaded.is_none() && known.failed.as_ref() == now)
     }
 
-    /// Returns whether `version` is rolled back and not explicitly requested. A rollback is ignored if no older version
-    /// can serve.
+    /// Returns whether the current files of `version` have failed as a canary, and it is not explicitly requested.
     fn rolled_back(&self, version: ModelVersion) -> bool {
         let now = self.present.get(&version);
         let was_worse = |known: &KnownVersion<S>| {
             !known.requested && known.rolled_back.is_some() && known.rolled_back.as_ref() == now
         };
         self.is(version, was_worse)
-            && self.present.keys().any(|older| *older < version && !self.has_failed(*older))
     }
 
     fn must_load(&self, version: ModelVersion, retire: &[ModelVersion]) -> bool {
@@ -396,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn what_went_back_serves_where_no_older_version_can() {
+    fn a_failed_canary_does_not_serve_even_if_no_older_version_can() {
         let mut fixture = Fixture::with(&[(1, 0), (2, 0)], LATEST);
         fixture.known(2).rolled_back = Some(0);
         assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 0)]));
         fixture.present.remove(&ModelVersion(1));
-        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]));
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![]));
         fixture.put(1, 1);
-        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]), "the older one does not load");
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![]), "the older one does not load");
         fixture.put(1, 2);
         assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 2)]));
     }

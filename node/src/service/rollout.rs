@@ -9,7 +9,8 @@ use std::{
 use lineside_mesh::Cancelled;
 use lineside_node_repository::VersionId;
 use lineside_wire::{
-    CallContext, Fault, FaultCode, InferParams, InferResult, PayloadBuilder, RunReport, split_pieces,
+    CallContext, Fault, FaultCode, InferParams, InferResult, PayloadBuilder, RolloutResult, RunReport,
+    split_pieces, versions::RolloutRequest,
 };
 use tokio::time::Instant;
 
@@ -22,7 +23,7 @@ use crate::{
         RunningRollout,
         decision::{Decision, Route, Side},
     },
-    service::{ModelCall, NodeState},
+    service::{ModelCall, NodeService, NodeState},
 };
 
 /// Records a response in the rollout, and forwards it to the caller.
@@ -62,6 +63,24 @@ impl CallCopy {
         let Self { params, caller, context, payload, deadline, arrived, .. } = self;
         let reply = Reply::Internal(Box::new(reply));
         (params, ModelCall { caller, context, payload, deadline, arrived, reply })
+    }
+}
+
+impl NodeService {
+    /// Serves `models.rollout`.
+    ///
+    /// # Errors
+    /// The request has a command, and this node has no canary that it applies to.
+    pub fn rollout(&self, request: &RolloutRequest) -> Result<RolloutResult, Fault> {
+        let models = &self.node_state.loaded_models;
+        // The rollout of a version that was replaced, rolled back or removed is history.
+        let is_current = |version| {
+            request.model.as_ref().is_some_and(|name| {
+                let serving = models.find(name, None).ok().map(|model| model.id.version);
+                serving <= Some(version) && models.get(name, Some(version)).is_ok()
+            })
+        };
+        self.node_state.rollouts.execute(request, is_current)
     }
 }
 

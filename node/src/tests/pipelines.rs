@@ -228,7 +228,8 @@ async fn a_canary_that_is_called_only_as_a_step_is_judged() {
     let fixture = start_node(&workshop, watching).await;
     put_version(&workshop, "weld", 2, "fail");
     let reason = || fixture.node.models().pop().filter(|info| info.version.0 == 2)?.reason;
-    send_until(&fixture, async || reason().is_some_and(|reason| reason.starts_with("rolled back"))).await;
+    send_until(&fixture, async || reason().is_some_and(|reason| reason.starts_with("failed as a canary")))
+        .await;
     put_version(&workshop, "weld", 3, "echo");
     let share = async || fixture.statistics(Some("weld")).await.unwrap().get(1).map(|new| new.success.count);
     send_until(&fixture, async || share().await >= Some(5)).await;

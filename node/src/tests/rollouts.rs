@@ -6,7 +6,7 @@ use lineside_mesh::Outbound;
 use lineside_testing::eventually;
 use lineside_wire::{
     ModelInfo, ModelParams, ModelState, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
-    RolloutResult, RolloutState, decode_part, method,
+    RolloutResult, RolloutState, decode_part, method, versions::RolloutRequest,
 };
 
 use super::{
@@ -81,14 +81,24 @@ async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_p
     let versions = call_until(&running, &[(1, READY), (2, UNAVAILABLE)]).await;
     assert!(versions.iter().all(|version| *version == 1));
     let reason = running.state("press", 2).reason.unwrap();
-    assert!(reason.starts_with("rolled back to version 1") && reason.contains("it always fails"), "{reason}");
+    assert!(
+        reason.starts_with("failed as a canary beside version 1") && reason.contains("it always fails"),
+        "{reason}"
+    );
     let reported = running.state("press", 2).engine.unwrap().rollout.unwrap();
     assert_eq!((reported.state, reported.from), (RolloutState::Back, ModelVersion(1)));
     drop(running);
 
+    // Other stamps, and the same content.
+    workshop.put("press/2/model.onnx", "fail");
     let again = start_node(&workshop).await;
     assert_eq!(listed(&again), [(1, READY), (2, UNAVAILABLE)], "also after a restart");
-    rollout_command(&again, Some(RolloutOrder::Promote)).await;
+    let order = Some(RolloutOrder::Promote);
+    let mut request = RolloutRequest::from(RolloutParams { model: "press".parse().ok(), order });
+    let fault = again.node.service().rollout(&request).unwrap_err();
+    assert_eq!(fault.message, "no canary of press is running: version 2 has failed");
+    request.force = true;
+    again.node.service().rollout(&request).unwrap();
     eventually("the version that a person wants", async || listed(&again) == [(2, READY)]).await;
     assert_eq!(rollout_command(&again, None).await.rollouts[0].state, RolloutState::Proved);
 }
@@ -178,6 +188,13 @@ async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
     rollout_command(&fixture, Some(RolloutOrder::Abort)).await;
     eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
     assert!(crate::is_by_order(&fixture.state("press", 2).reason.unwrap()));
+    drop(fixture);
+
+    workshop.put("press/model.toml", "");
+    let again = start_node(&workshop).await;
+    assert_eq!(listed(&again), [(1, READY), (2, UNAVAILABLE)], "it does not take over without its rollout");
+    workshop.put("press/model.toml", "copies = 2");
+    eventually("another content", async || listed(&again) == [(2, READY)]).await;
 }
 
 #[tokio::test]

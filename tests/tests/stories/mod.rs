@@ -2,6 +2,7 @@
 
 mod budgets;
 mod ca_hosts;
+mod canaries;
 mod clocks;
 mod cluster_limits;
 mod commands;
@@ -44,3 +45,4 @@ mod trust;
 mod typed_client;
 mod updates;
 mod upgrading;
+mod version_sequences;

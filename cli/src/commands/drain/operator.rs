@@ -1,27 +1,17 @@
 //! Who gives the order: the member itself, an admin, or an admin that the authority's key on this machine makes for it.
 
-use std::{sync::Arc, time::Duration};
-
-use lineside_certs::{
-    AUTHORITY_DIRECTORY, Authority, AuthorityError, Clock, Credentials, Identity, Lifetimes, Subject,
-};
 use lineside_client::{AskError, Client, Standing};
 use lineside_wire::{FaultCode, MemberRow, Role, method};
 
 use super::{super::connect::connect, give, listed};
 use crate::{
     commands::{
-        certs::local_authority::{unusable_authority, unusable_identity},
-        connect::{Ready, label, not_answered_by, select},
+        connect::{Ready, admin, label, not_answered_by, select},
         passphrase::PassphraseArgs,
     },
     config::Config,
     exit::{Exit, Failure},
-    member::state_directory,
 };
-
-/// How long the admin lasts that is made for one command: longer than any drain. It is on no disk.
-const ADMIN_FOR: Duration = Duration::from_secs(2 * 3600);
 
 /// Somebody who may give a member orders, connected.
 pub(crate) struct Operator {
@@ -93,28 +83,6 @@ impl Operator {
     pub(crate) async fn close(self) {
         self.client.close().await;
     }
-}
-
-/// An admin for this command, where the authority's key is on this machine.
-fn admin(config: &Config, passphrase: &PassphraseArgs) -> Result<Option<Credentials>, Failure> {
-    let what = "cannot create an admin identity for this command";
-    let fail = |error: AuthorityError| unusable_authority(what, &error);
-    let directory = config.data_dir().join(AUTHORITY_DIRECTORY);
-    let authority = match Authority::is_locked(&directory) {
-        Err(AuthorityError::Missing(_)) => return Ok(None),
-        Err(error) => return Err(fail(error)),
-        Ok(false) => Authority::load(&directory),
-        Ok(true) => Authority::unlock(&directory, &passphrase.present(config)?),
-    };
-    let lifetimes = Lifetimes { admin: ADMIN_FOR, ..config.lifetimes() };
-    let authority = authority.map_err(fail)?.with_lifetimes(lifetimes);
-    let clock = Clock::kept_in(&state_directory(config));
-    // Its name is what the member's log tells: where the order came from.
-    let subject = Subject::new(Role::Admin, config.name());
-    let issued = authority.issue(&subject, clock.now()).map_err(fail)?;
-    let identity = Identity::of(&issued).map_err(|error| unusable_identity(what, &error))?;
-    clock.learn(identity.not_before());
-    Ok(Some(Credentials::new(Arc::new(identity), clock)))
 }
 
 fn nobody_here() -> Failure {
@@ -195,7 +163,7 @@ fn refused(name: &str, error: &AskError, order: &'static str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::{certs::tests::TestMachine, connect::tests as rows};
+    use crate::commands::connect::tests as rows;
 
     #[test]
     fn an_order_to_a_member_that_is_gone_says_so_and_what_can_be_done_without_it() {
@@ -212,17 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_here_makes_an_admin_for_one_command() {
-        let machine = TestMachine::founded("press");
-        let config = machine.settings().load(Vec::new()).unwrap().config;
-        let admin = admin(&config, &PassphraseArgs::default()).unwrap().expect("the key is here");
-        let identity = admin.identity();
-        assert_eq!((identity.role(), identity.cluster()), (Role::Admin, machine.identity().cluster()));
-        assert!(identity.expires_in(admin.clock().now()).unwrap() <= ADMIN_FOR);
-
-        let elsewhere = TestMachine::empty("weld");
-        let config = elsewhere.settings().load(Vec::new()).unwrap().config;
-        assert!(super::admin(&config, &PassphraseArgs::default()).unwrap().is_none());
+    fn a_rejection_says_how_to_get_an_admin() {
         assert!(nobody_may("weld").text().contains("certs admin --out DIR"));
     }
 }

@@ -75,7 +75,7 @@ fn write(reference: &Reference, directory: &Path, options: PullOptions) -> Outco
 }
 
 fn push(reference: &Reference, options: PullOptions) -> Outcome {
-    let PullOptions { name, version, no_inherit, force, connect, format, .. } = options;
+    let PullOptions { name, version, no_inherit, force, passphrase, connect, format, .. } = options;
     // A download can take an hour, so what would stop the push is found first.
     let checked = connect.clone().run_for(Some(method::MODELS_OFFER), async |client| {
         sharing(&members(client).await?.members).map(|_| Exit::Ok)
@@ -89,7 +89,19 @@ fn push(reference: &Reference, options: PullOptions) -> Outcome {
     let (name, source) = (Some(puller.name(name)?), Some(puller.source()));
     let download = puller.download(&cache.join("downloads"))?;
     let path = download.folder();
-    let pushed = PushArgs { path, name, version, no_inherit, force, connect, format, source }.run();
+    let pushed = PushArgs {
+        path,
+        name,
+        version,
+        no_inherit,
+        force,
+        canary: None,
+        passphrase,
+        connect,
+        format,
+        source,
+    }
+    .run();
     if pushed.is_err() {
         output::note(format_args!(
             "the download stays in {} for the next attempt",

@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use lineside_client::{Roster, Standing};
+pub(crate) use lineside_wire::versions::specs;
 use lineside_wire::{
     EngineInfo, ExecutionInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, Task, TaskInfo,
-    TensorSpec, TextModel, timing::PredictedTime,
+    TextModel, timing::PredictedTime, versions::explain,
 };
 use serde::Serialize;
 
@@ -147,19 +148,11 @@ fn batching<'a>(engines: impl Iterator<Item = &'a EngineInfo>) -> String {
 /// Why a model does not serve; of one that serves somewhere, which nodes cannot and why.
 fn reason(model: &ModelInfo, nodes: &[NodeModel]) -> String {
     if model.state != ModelState::Ready {
-        return model.reason.clone().unwrap_or_default();
+        return model.reason.as_deref().map_or("", explain).to_owned();
     }
-    let troubles = nodes.iter().filter_map(|node| Some(format!("{}: {}", node.name, node.reason.as_ref()?)));
+    let troubles =
+        nodes.iter().filter_map(|node| Some(format!("{}: {}", node.name, explain(node.reason.as_ref()?))));
     troubles.collect::<Vec<_>>().join("; ")
-}
-
-/// `a:FP32[-1,4] b:INT64[1]`.
-pub(crate) fn specs(specs: &[TensorSpec]) -> String {
-    let one = |spec: &TensorSpec| {
-        let dims: Vec<_> = spec.shape.iter().map(ToString::to_string).collect();
-        format!("{}:{}[{}]", spec.name, spec.datatype, dims.join(","))
-    };
-    specs.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
 /// All that is known, a paragraph for each version.
@@ -184,7 +177,7 @@ pub(super) fn full(models: &[ListedModel]) -> String {
             let standing =
                 if node.standing == "alive" { String::new() } else { format!(" ({})", node.standing) };
             line(&mut text, 1, "node", &format!("{}{standing}: {}", node.name, node.state.as_str()));
-            line(&mut text, 2, "reason", node.reason.as_deref().unwrap_or_default());
+            line(&mut text, 2, "reason", node.reason.as_deref().map_or("", explain));
             for GatewayTime { gateway, time } in &node.times {
                 let [total, link, wait, run] =
                     [time.total_us, time.link_us, time.wait_us, time.run_us].map(|us| time_us(us.into()));
@@ -274,7 +267,7 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
         let state = match rollout.state {
             RolloutState::Running => "is a canary beside",
             RolloutState::Proved => "passed its canary beside",
-            RolloutState::Back => "was rolled back to",
+            RolloutState::Back => "failed as a canary beside",
         };
         line(text, 2, "rollout", &format!("{state} version {}", rollout.from));
     }

@@ -9,8 +9,8 @@ use lineside_distribution::{Manifest, Store};
 use lineside_hub::Reference;
 use lineside_mesh::{Destination, Outbound, joined_payloads};
 use lineside_wire::{
-    ManifestParams, MemberRow, ModelCopy, ModelManifest, ModelName, ModelVersion, PIECE_BYTES, PieceParams,
-    decode_part, method,
+    ManifestParams, MemberRow, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelVersion, PIECE_BYTES,
+    PieceParams, decode_part, method,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -21,6 +21,7 @@ use super::{
     versions::RESPONSE_TIMEOUT,
 };
 use crate::{
+    commands::passphrase::PassphraseArgs,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -57,6 +58,8 @@ pub(super) struct PullOptions {
     /// Push a model from Hugging Face even if it does not load, or loses a task of the serving version
     #[arg(long, conflicts_with = "to")]
     pub(super) force: bool,
+    #[command(flatten)]
+    pub(super) passphrase: PassphraseArgs,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,
     #[command(flatten)]
@@ -102,9 +105,9 @@ impl PullArgs {
 
 /// Writes a version of the cluster to this machine.
 fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
-    let PullOptions { to, version, connect, format, .. } = options;
+    let PullOptions { to, version, passphrase, connect, format, .. } = options;
     let directory = to.unwrap_or_else(|| PathBuf::from("."));
-    connect.run_for(Some(method::MODELS_PIECE), async move |client| {
+    connect.run_with_weights(&passphrase, async move |client| {
         let list = members(client).await?;
         let Some((newest, holders)) = replica(&list.members, &model, version) else {
             let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
@@ -112,19 +115,21 @@ fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
             return Err(Failure::new(Exit::Failure, what, "", "`lineside models copies` lists the replicas"));
         };
         let target = directory.join(model.as_str()).join(newest.version.to_string());
-        let cannot = |why: String| {
+        let cannot = |why: String, remedy| {
             Failure::new(
                 Exit::Failure,
-                format!("cannot write {}", target.display()),
+                format!("cannot download {model} to {}", target.display()),
                 why,
-                "name another one with --to",
+                remedy,
             )
         };
         if target.exists() {
-            return Err(cannot("it already exists".to_owned()));
+            return Err(cannot("it already exists".to_owned(), "name another directory with --to"));
         }
         let mut progress = Progress::start(format.output == Format::Json);
-        Box::pin(write(client, newest, &holders, &directory, &mut progress)).await.map_err(cannot)?;
+        Box::pin(write(client, newest, &holders, &directory, &mut progress)).await.map_err(|why| {
+            cannot(why, "check that the directory is writable, and that `lineside status` is healthy")
+        })?;
         drop(progress);
         match format.output {
             Format::Json => output::json(newest)?,
@@ -136,7 +141,7 @@ fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
     })
 }
 
-/// Finds a whole replica of a version, or of the newest that serves, and the members that have it.
+/// Finds a whole replica of a version, or of the serving one, and the members that have it.
 pub(super) fn replica<'a>(
     rows: &'a [MemberRow],
     model: &ModelName,
@@ -150,7 +155,11 @@ pub(super) fn replica<'a>(
     let copies =
         held.flat_map(|(row, shared)| shared.copies.iter().filter(is_wanted).map(move |copy| (row, copy)));
     let copies: Vec<_> = copies.collect();
-    let (_, newest) = *copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version))?;
+    let (_, newest) = *copies.iter().max_by_key(|(row, copy)| {
+        let mut listed = row.member.iter().flat_map(|member| &member.models);
+        let listed = listed.find(|own| own.name == *model && own.version == copy.version);
+        (listed.map(ModelInfo::precedence), copy.serves, copy.version)
+    })?;
     let holders = copies.iter().filter(|(_, copy)| copy.manifest == newest.manifest).map(|(row, _)| *row);
     Some((newest, holders.collect()))
 }

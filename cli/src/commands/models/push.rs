@@ -1,12 +1,13 @@
 //! `lineside models push`: brings a version into the cluster, with what it inherits from the one before.
 
+mod loading;
+
 use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
-    time::Duration,
 };
 
 use clap::Args;
@@ -16,8 +17,8 @@ use lineside_member::{Inheritance, PairChange, Push, PushError};
 use lineside_mesh::Destination;
 use lineside_node::LocalVersion;
 use lineside_wire::{
-    FaultCode, MemberRow, MemberState, ModelInfo, ModelName, ModelState, ModelVersion, OfferResult, method,
-    problem,
+    FaultCode, MemberRow, ModelName, ModelVersion, OfferResult, method,
+    versions::{Stage, signature_changes},
 };
 use serde::Serialize;
 use tokio::{
@@ -25,22 +26,21 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use self::loading::{Loaded, serves};
 use super::{
-    super::connect::{ConnectArgs, label, members, not_answered},
+    super::connect::{ConnectArgs, label, members},
+    canary,
     copies::note_single_disk,
     dependents::note_users,
     hub::Source,
     list::size,
-    versions::{LOAD_TIMEOUT, POLL_INTERVAL, sharing},
+    versions::{POLL_INTERVAL, sharing},
 };
 use crate::{
-    commands::stations,
+    commands::{passphrase::PassphraseArgs, records::source::serving, stations},
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
-
-/// After so long, a member lists a new version that it is to load.
-const LISTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What is brought in.
 #[derive(Debug, Args)]
@@ -59,12 +59,22 @@ pub(super) struct PushArgs {
     /// Push it even if it does not load with its settings, or loses a task of the serving version
     #[arg(long)]
     pub(super) force: bool,
+    /// Start it as a canary with this share of the requests; it is promoted after about 10 minutes unless it fails
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    pub(super) canary: Option<u8>,
+    #[command(flatten)]
+    pub(super) passphrase: PassphraseArgs,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,
     #[command(flatten)]
     pub(super) format: FormatArgs,
     #[arg(skip)]
     pub(super) source: Option<Source>,
+}
+
+fn percent(text: &str) -> Result<u8, &'static str> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    number.filter(|number| (1..=100).contains(number)).ok_or("write a whole number from 1 to 100")
 }
 
 /// A version on this machine's disk, and how it is pushed.
@@ -78,6 +88,7 @@ pub(super) struct Upload {
     is_settings_only: bool,
     inherits: bool,
     validate: bool,
+    canary: Option<u8>,
 }
 
 /// What became of a push.
@@ -91,6 +102,10 @@ pub(super) struct Pushed {
     bytes: u64,
     /// The files that it has from the version before.
     inherited: Vec<String>,
+    /// Whether it is serving, a canary or retired.
+    state: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// Where it was downloaded from.
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<Source>,
@@ -110,10 +125,22 @@ pub(super) struct Pushed {
 impl PushArgs {
     /// Brings a version into the cluster, and waits until it serves.
     pub(super) fn run(self) -> Outcome {
-        let Self { path, name, version, no_inherit, force, connect, format: FormatArgs { output }, source } =
-            self;
-        let upload = Upload { version, inherits: !no_inherit, validate: !force, ..Upload::of(&path, name)? };
-        connect.run_for(Some(method::MODELS_OFFER), async move |client| {
+        let Self {
+            path,
+            name,
+            version,
+            no_inherit,
+            force,
+            canary,
+            passphrase,
+            connect,
+            format: FormatArgs { output },
+            source,
+        } = self;
+        let upload =
+            Upload { version, inherits: !no_inherit, validate: !force, canary, ..Upload::of(&path, name)? };
+        let needs_weights = upload.is_settings_only;
+        let command = async move |client: &Client| {
             let pushed = Pushed { source, ..Box::pin(upload.push(client, output)).await? };
             if output == Format::Json {
                 output::json(&pushed)?;
@@ -124,7 +151,12 @@ impl PushArgs {
                 note_users(client, &members(client).await?.members, &pushed.name).await;
             }
             Ok(Exit::Ok)
-        })
+        };
+        if needs_weights {
+            connect.run_with_weights(&passphrase, command)
+        } else {
+            connect.run_for(Some(method::MODELS_OFFER), command)
+        }
     }
 }
 
@@ -145,14 +177,24 @@ impl Upload {
             };
             Failure::new(Exit::Usage, &what, why, "give it another one with --name NAME")
         })?;
-        Ok(Self { what, name, files, version: None, is_settings_only, inherits: false, validate: true })
+        Ok(Self {
+            what,
+            name,
+            files,
+            version: None,
+            is_settings_only,
+            inherits: false,
+            validate: true,
+            canary: None,
+        })
     }
 
     /// Sends it, and waits until it serves.
     pub(super) async fn push(self, client: &Client, format: Format) -> Result<Pushed, Failure> {
-        let Self { what, name, mut files, version, is_settings_only, inherits, validate } = self;
+        let Self { what, name, mut files, version, is_settings_only, inherits, validate, canary } = self;
         let wrong = |why: String, remedy: &str| Failure::new(Exit::Failure, &what, why, remedy);
         let rows = members(client).await?.members;
+        let before = serving(&rows, name.as_str()).map(|(_, model)| model);
         let directory = temporary_directory()?;
         let inheritance = match (inherits, is_settings_only) {
             (false, false) => None,
@@ -165,10 +207,13 @@ impl Upload {
                 let whole =
                     Inheritance::with_settings(mesh, &rows, (&name, version), files, directory.path());
                 let (all, inheritance) = Box::pin(whole).await.map_err(|error| {
-                    wrong(
-                        error.to_string(),
-                        "name the model with --name, or push its whole folder; a pipeline needs [[steps]]",
-                    )
+                    let remedy = match error {
+                        PushError::Refused(_) => {
+                            "name the model with --name, or push its whole folder; a pipeline needs [[steps]]"
+                        }
+                        PushError::Lost(_) | PushError::File(_) => "try again, or push its whole folder",
+                    };
+                    wrong(error.to_string(), remedy)
                 })?;
                 files = all;
                 Some(inheritance)
@@ -188,6 +233,11 @@ impl Upload {
             }
             files.extend(inheritance.files.clone());
         }
+        if let Some(percent) = canary {
+            canary::check(before, version)
+                .and_then(|()| canary::apply(&mut files, percent, directory.path()))
+                .map_err(|why| wrong(why, "without --canary, it takes all requests at once"))?;
+        }
         let files = Arc::new(files);
         let manifest =
             Arc::new(hash(Arc::clone(&files)).await.map_err(|error| wrong(error.to_string(), ""))?);
@@ -195,7 +245,20 @@ impl Upload {
         let mut progress = Progress::start(format == Format::Json);
         let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
         progress.step(format_args!("{member} validates version {}", result.version));
-        let (server, newer) = serves(client, &member, &push.name, result.version).await?;
+        let (server, loaded) = serves(client, &member, &push.name, result.version).await?;
+        let (stage, newer, mut warnings) = match loaded {
+            Loaded::Listed(new) => (
+                Stage::of(new.version, &[&new]),
+                None,
+                before.map(|old| signature_changes(old, &new)).unwrap_or_default(),
+            ),
+            Loaded::Behind(newer) => (Stage::Retired, Some(newer), Vec::new()),
+        };
+        if canary.is_some() && stage == Stage::Serving {
+            warnings.push(format!(
+                "no canary was started on {server}: `lineside rollout status` shows the other nodes"
+            ));
+        }
         let manifest = result.manifest.to_string();
         stations::confirm(client, PairChange::Pushed(&push.name, result.version, &manifest), None).await?;
         Ok(Pushed {
@@ -205,6 +268,8 @@ impl Upload {
             member,
             bytes: push.manifest.bytes(),
             inherited: inheritance.as_ref().map(Inheritance::names).unwrap_or_default(),
+            state: stage.name(),
+            warnings,
             source: None,
             server,
             from: inheritance.map(|inheritance| inheritance.from),
@@ -227,11 +292,16 @@ impl Pushed {
                 "warning: {name} version {version} is in the cluster and does not serve: version {newer} does (`versions` \
                  in its settings says which ones serve)"
             ));
+        } else if format == Format::Table && self.state != Stage::Serving.name() {
+            output::note(format_args!(
+                "{name} version {version} is a canary on {server}; `lineside rollout status {name}` shows its progress"
+            ));
         } else if format == Format::Table {
             output::note(format_args!(
                 "{name} version {version} serves on {server}; `lineside models copies` shows its replicas"
             ));
         }
+        self.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
         if let Some(from) = from.filter(|from| format == Format::Table && from != version) {
             let hint = if self.is_settings_only { "" } else { "; --no-inherit pushes the file alone" };
             output::note(format_args!("it inherits {} from version {from}{hint}", inherited.join(", ")));
@@ -333,89 +403,4 @@ async fn send(
         PushError::File(_) => "push it again when the file no longer changes",
     };
     Err(Failure::new(Exit::Failure, what, error, remedy))
-}
-
-/// A pipeline as another member lists it: the one that took it does not load it without the models of its steps.
-fn elsewhere(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> Option<ModelInfo> {
-    let members = rows.iter().filter_map(|row| row.member.as_ref());
-    let holders = members.filter(|member| has_pipeline(member, name, version));
-    holders
-        .flat_map(|member| &member.models)
-        .find(|model| model.name == *name && model.version == version)
-        .cloned()
-}
-
-/// Why no machine can run a pipeline, by the member that took it.
-fn unplaced(row: &MemberRow, name: &ModelName, version: ModelVersion) -> Option<String> {
-    let member = row.member.as_ref().filter(|member| has_pipeline(member, name, version))?;
-    let subject = format!("the pipeline {name} version {version} ");
-    let mut problems = member.diagnostics.iter().filter(|one| one.about == problem::COPIES);
-    problems.find(|one| one.message.contains(&subject)).map(|one| one.message.clone())
-}
-
-fn has_pipeline(member: &MemberState, name: &ModelName, version: ModelVersion) -> bool {
-    let mut pipelines = member.shared.iter().flat_map(|shared| &shared.pipelines);
-    pipelines.any(|pipeline| pipeline.name == *name && pipeline.version == version)
-}
-
-/// Waits until a member serves the version, or the one that took it says why it does not. Gives that member, and the newer
-/// version that serves in its place, where there is one.
-async fn serves(
-    client: &Client,
-    member: &str,
-    name: &ModelName,
-    version: ModelVersion,
-) -> Result<(String, Option<ModelVersion>), Failure> {
-    let begun = Instant::now();
-    loop {
-        let list = client.members().await.map_err(|error| not_answered(&error))?;
-        let is_it = |model: &&ModelInfo| model.name == *name && model.version == version;
-        let of = |row: &MemberRow| row.member.as_ref()?.models.iter().find(is_it).cloned();
-        let serves = |model: &ModelInfo| model.state == ModelState::Ready;
-        let newer = |row: &MemberRow| {
-            let models =
-                row.member.as_ref()?.models.iter().filter(|model| model.name == *name && serves(model));
-            models.map(|model| model.version).filter(|newer| version < *newer).max()
-        };
-        let serving = list.members.iter().filter(|row| of(row).is_some_and(|model| serves(&model)));
-        if let Some(server) = serving.map(|row| label(&list.members, row)).max_by_key(|label| label == member)
-        {
-            return Ok((server, None));
-        }
-        let taker = list.members.iter().find(|row| label(&list.members, row) == member);
-        let model = taker.and_then(of).or_else(|| elsewhere(&list.members, name, version));
-        let mut models =
-            list.members.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
-        let has_previous = models.any(|model| model.name == *name && serves(model));
-        let kept = if has_previous { "the previous version keeps serving; " } else { "" };
-        let failed = |why: String| {
-            Failure::new(
-                Exit::Failure,
-                format!("{name} version {version} is in the cluster, and does not serve on {member}"),
-                why,
-                format!("{kept}`lineside models rm {name} --version {version}` removes this one"),
-            )
-        };
-        if let Some(problem) = taker.and_then(|row| unplaced(row, name, version)) {
-            return Err(failed(problem));
-        }
-        match model {
-            Some(ModelInfo { engine: Some(engine), .. }) if engine.on_demand => {
-                return Ok((member.to_owned(), None));
-            }
-            Some(ModelInfo { state: ModelState::Unavailable, reason, .. }) => {
-                return Err(failed(reason.unwrap_or_default()));
-            }
-            // Members load the latest version of a model, unless its settings say otherwise.
-            None if LISTED_WITHIN <= begun.elapsed()
-                && let Some(newer) = taker.and_then(newer) =>
-            {
-                return Ok((member.to_owned(), Some(newer)));
-            }
-            Some(_) | None if begun.elapsed() < LOAD_TIMEOUT => sleep(POLL_INTERVAL).await,
-            Some(_) | None => {
-                return Err(failed(format!("it was not loaded within {} s", LOAD_TIMEOUT.as_secs())));
-            }
-        }
-    }
 }

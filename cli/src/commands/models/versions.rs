@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use lineside_client::{Client, Standing};
-use lineside_member::PairChange;
-use lineside_member::push_targets;
+use lineside_member::{PairChange, ask_desired, push_targets};
 use lineside_mesh::Destination;
-use lineside_node::Capabilities;
+use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
-    DesiredModel, DesiredParams, DesiredResult, MemberRow, ModelInfo, ModelName, ModelState, ModelVersion,
-    RemoveParams, RemoveResult, RollbackParams, RollbackResult, RolloutState, VersionState, method,
+    DesiredModel, DesiredParams, MemberRow, ModelAction, ModelInfo, ModelName, ModelState, ModelVersion,
+    RemoveParams, RemoveResult, RollbackParams, RollbackResult, method,
+    versions::{DesiredPage, explain},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
@@ -29,7 +29,10 @@ use crate::{
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest wait for a version to be loaded.
-pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const LOAD_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// After so long, what nodes list of a version is from after a command.
+const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Pause between two looks at the member list.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -63,7 +66,7 @@ pub(super) struct RemoveArgs {
 pub(super) struct RollbackArgs {
     /// The model's name
     model: ModelName,
-    /// The version to serve, which can be one that was rolled back [default: the previous one]
+    /// The version to serve, which can be one that was rolled back or has failed [default: the previous one]
     #[arg(long, value_name = "N")]
     to: Option<ModelVersion>,
     /// Roll back even if a pipeline or a station is left without a usable model
@@ -137,7 +140,7 @@ async fn warn_dependents(
     let newest = |rows: &[MemberRow], is_out: bool| {
         let ready = listed(rows, model).map(|(_, own)| own).filter(|own| own.state == ModelState::Ready);
         let ready = ready.filter(|own| out.contains(&own.version) == is_out);
-        ready.max_by_key(|own| own.version).map(Capabilities::of)
+        ready.max_by_key(|own| own.precedence()).map(Capabilities::of)
     };
     let lost = newest(after, false).zip(newest(before, true)).and_then(|(new, old)| new.lost_since(&old));
     let serving =
@@ -189,13 +192,16 @@ impl RollbackArgs {
             if !break_dependents {
                 params.to = Box::pin(confirm_rollback(client, &rows, &params)).await?.or(to);
             }
-            let result: RollbackResult = ask(client, upgraded_target(&rows)?, method::MODELS_ROLLBACK, &params).await?;
+            let (member, _) = desired(client, &rows, &model).await?;
+            let result: RollbackResult = ask(client, member, method::MODELS_ROLLBACK, &params).await?;
             let (target, out) = (result.version, BTreeSet::from_iter(result.rolled_back.iter().copied()));
             let is_done = |rows: &[MemberRow]| {
                 serves_any(rows, &model, &BTreeSet::from([target])) && !serves_any(rows, &model, &out)
             };
-            let (before, (rows, is_done)) = (rows, wait(client, LOAD_TIMEOUT, is_done).await?);
-            if !is_done {
+            let begun = Instant::now();
+            let has_ended = |rows: &[MemberRow]| is_done(rows) || (REPORTED_WITHIN < begun.elapsed() && is_unloadable(rows, &model, target));
+            let (before, (rows, _)) = (rows, wait(client, LOAD_TIMEOUT, has_ended).await?);
+            if !is_done(&rows) {
                 return Err(Failure::new(
                     Exit::Failure,
                     format!("the rollback of {model} to version {target} is recorded, and has not taken effect everywhere"),
@@ -212,7 +218,9 @@ impl RollbackArgs {
                 Format::Json => output::json(&result)?,
                 Format::Table => {
                     output::note(who_serves(&rows, &model));
-                    if let Some(newest) = out.last() {
+                    // Not a failed version or a canary, which the undo would promote.
+                    let served = listed(&before, &model).filter(|(_, own)| own.takes_requests() && own.is_stable());
+                    if let Some(newest) = served.map(|(_, own)| own.version).filter(|it| out.contains(it)).max() {
                         output::note(format_args!(
                             "version {} is rolled back and kept: `lineside models rollback {model} --to {newest}` undoes this",
                             joined(&out)
@@ -231,17 +239,19 @@ impl HistoryArgs {
         let Self { model, connect, format } = self;
         connect.run_for(Some(method::MODELS_DESIRED), async move |client| {
             let rows = members(client).await?.members;
-            let params = DesiredParams { model: Some(model.clone()), after: None };
-            let result: DesiredResult =
-                ask(client, upgraded_target(&rows)?, method::MODELS_DESIRED, &params).await?;
-            let Some(record) = result.models.first() else {
+            let (_, page) = desired(client, &rows, &model).await?;
+            let Some(record) = page.models.first() else {
                 let what = format!("no member that distributes models has had {model}");
                 return Err(Failure::new(Exit::Failure, what, "", "`lineside models` lists the models"));
             };
             match format.output {
                 Format::Json => output::json(record)?,
                 Format::Table => {
-                    output::data(format_args!("{}\n{}", versions(record, &rows), history(record, &rows)))?;
+                    output::data(format_args!(
+                        "{}\n{}",
+                        versions(&page, record, &rows),
+                        history(record, &rows)
+                    ))?;
                 }
             }
             Ok(Exit::Ok)
@@ -249,23 +259,39 @@ impl HistoryArgs {
     }
 }
 
-fn versions(record: &DesiredModel, rows: &[MemberRow]) -> Table {
-    let mut table = Table::new(["VERSION", "STATE", "CONTENT", "SERVES ON"]);
+/// Fetches a model's desired state, from a member that knows its failed versions if there is one.
+async fn desired<'a>(
+    client: &Client,
+    rows: &'a [MemberRow],
+    name: &ModelName,
+) -> Result<(&'a MemberRow, DesiredPage), Failure> {
+    if let Some(found) = Box::pin(ask_desired(client.pool().transport(), rows, name)).await {
+        return Ok(found);
+    }
+    let (row, params) = (upgraded_target(rows)?, DesiredParams { model: Some(name.clone()), after: None });
+    Ok((row, ask(client, row, method::MODELS_DESIRED, &params).await?))
+}
+
+/// Whether every node that lists a version has given up on it. An explicit load may still come.
+fn is_unloadable(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> bool {
+    let mut own = listed(rows, name).map(|(_, own)| own).filter(|own| own.version == version).peekable();
+    own.peek().is_some()
+        && own.all(|own| {
+            let awaits_load = own.is_stable() && own.reason.as_deref().is_some_and(is_by_order);
+            own.state == ModelState::Unavailable && !own.takes_requests() && !awaits_load
+        })
+}
+
+fn versions(page: &DesiredPage, record: &DesiredModel, rows: &[MemberRow]) -> Table {
+    let mut table = Table::new(["VERSION", "STATE", "CONTENT", "SERVES ON", "REASON"]);
+    let models = Vec::from_iter(listed(rows, &record.name).map(|(_, own)| own));
     for entry in record.versions.iter().rev() {
-        let of_version = || listed(rows, &record.name).filter(|(_, own)| own.version == entry.version);
-        let rollout = of_version().find_map(|(_, own)| Some(own.engine.as_ref()?.rollout.as_ref()?.state));
         let serving = serving(rows, &record.name).filter(|(_, version)| *version == entry.version);
         let names: Vec<_> = serving.map(|(row, _)| label(rows, row)).collect();
-        let state = match (entry.state, rollout) {
-            (VersionState::Removed, _) => "removed",
-            (VersionState::RolledBack, _) => "rolled back",
-            (VersionState::Active, Some(RolloutState::Running)) => "canary",
-            (VersionState::Active, Some(RolloutState::Back)) => "failed its rollout",
-            (VersionState::Active, _) if names.is_empty() => "idle",
-            (VersionState::Active, _) => "serving",
-        };
+        let state = page.stage(entry, &models).name();
+        let reason = page.failure(entry).and_then(|rollout| rollout.reason.as_deref()).map_or("", explain);
         let content = entry.manifest.map(|manifest| manifest.short()).unwrap_or_default();
-        table.row([entry.version.to_string(), state.to_owned(), content, first(&names)]);
+        table.row([entry.version.to_string(), state.to_owned(), content, first(&names), reason.to_owned()]);
     }
     table
 }
@@ -279,7 +305,13 @@ fn history(record: &DesiredModel, rows: &[MemberRow]) -> Table {
         table.row([
             entry.revision.counter.to_string(),
             utc(entry.at_ms / 1000),
-            entry.action.as_str().to_owned(),
+            // A promotion has no action of its own on the wire.
+            if entry.action == ModelAction::Other && entry.by.ends_with("promoted") {
+                "promote"
+            } else {
+                entry.action.as_str()
+            }
+            .to_owned(),
             entry.version.to_string(),
             entry.manifest.map(|manifest| manifest.short()).unwrap_or_default(),
             if entry.by.is_empty() { format!("files on {member}") } else { entry.by.clone() },
@@ -328,7 +360,7 @@ async fn ask<R: DeserializeOwned>(
 }
 
 /// Polls the member list until it `is_done` or the timeout has passed. Returns the last list, and which it was.
-async fn wait(
+pub(crate) async fn wait(
     client: &Client,
     timeout: Duration,
     is_done: impl Fn(&[MemberRow]) -> bool,
@@ -354,7 +386,7 @@ fn joined(versions: &BTreeSet<ModelVersion>) -> String {
 }
 
 /// The versions of a model that the running members list.
-fn listed<'a>(
+pub(crate) fn listed<'a>(
     rows: &'a [MemberRow],
     name: &'a ModelName,
 ) -> impl Iterator<Item = (&'a MemberRow, &'a ModelInfo)> {
@@ -369,10 +401,7 @@ pub(super) fn serving<'a>(
     rows: &'a [MemberRow],
     name: &'a ModelName,
 ) -> impl Iterator<Item = (&'a MemberRow, ModelVersion)> {
-    let serves = |own: &ModelInfo| {
-        own.state == ModelState::Ready || own.engine.as_ref().is_some_and(|engine| engine.on_demand)
-    };
-    listed(rows, name).filter(move |(_, own)| serves(own)).map(|(row, own)| (row, own.version))
+    listed(rows, name).filter(|(_, own)| own.takes_requests()).map(|(row, own)| (row, own.version))
 }
 
 /// Whether one of these versions serves on a member that follows the cluster's desired state.
@@ -382,12 +411,14 @@ fn serves_any(rows: &[MemberRow], name: &ModelName, versions: &BTreeSet<ModelVer
 }
 
 /// Which version of a model serves on which machines, as a sentence.
-fn who_serves(rows: &[MemberRow], name: &ModelName) -> String {
+pub(crate) fn who_serves(rows: &[MemberRow], name: &ModelName) -> String {
     let versions: BTreeSet<_> = serving(rows, name).map(|(_, version)| version).collect();
     let parts = versions.iter().rev().map(|version| {
         let serving = serving(rows, name).filter(|(_, own)| own == version);
         let names: Vec<_> = serving.map(|(row, _)| label(rows, row)).collect();
-        format!("version {version} serves on {}", first(&names))
+        let is_canary = listed(rows, name).any(|(_, own)| own.version == *version && !own.is_stable());
+        let verb = if is_canary { "is a canary" } else { "serves" };
+        format!("version {version} {verb} on {}", first(&names))
     });
     let parts: Vec<_> = parts.collect();
     if parts.is_empty() {

@@ -8,10 +8,7 @@ use lineside_client::{Client, Standing};
 use lineside_gateway::records::RecordsClient;
 use lineside_mesh::Destination;
 use lineside_records::{Correction, Filter, InspectionRecord, PAGE_RECORDS_MAX, RecordId, Search, Verdict};
-use lineside_wire::{
-    Fault, FaultCode, MemberRow, ModelInfo, ModelParams, ModelState, RolloutState, TaskInfo, method,
-    wall_clock,
-};
+use lineside_wire::{Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, method, wall_clock};
 
 use crate::{
     commands::connect::{members, not_answered},
@@ -125,19 +122,12 @@ pub(crate) async fn serving_in_full(client: &Client, name: &str) -> Result<Optio
 
 /// The version of a model that requests get, with a member that has it.
 pub(crate) fn serving<'r>(rows: &'r [MemberRow], name: &str) -> Option<(&'r MemberRow, &'r ModelInfo)> {
-    let serves = |model: &ModelInfo| {
-        let engine = model.engine.as_deref();
-        // A canary is ready too, but has not replaced the version before it.
-        let rollout = engine.and_then(|engine| engine.rollout.as_ref());
-        let is_canary = rollout.is_some_and(|rollout| rollout.state != RolloutState::Proved);
-        !is_canary && (model.state == ModelState::Ready || engine.is_some_and(|engine| engine.on_demand))
-    };
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
     let models = present
         .flat_map(|row| row.member.iter().flat_map(|member| &member.models).map(move |model| (row, model)));
     models
-        .filter(|(_, model)| model.name.as_str() == name && serves(model))
-        .max_by_key(|(_, model)| model.version)
+        .filter(|(_, model)| model.name.as_str() == name && model.takes_requests())
+        .max_by_key(|(_, model)| model.precedence())
 }
 
 /// A search in progress, newest records first.

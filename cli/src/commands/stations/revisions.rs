@@ -180,7 +180,7 @@ fn misfit(recipe: &Recipe, rows: &[MemberRow]) -> Option<String> {
     let members = rows.iter().filter_map(|row| row.member.as_ref()).filter(|_| recipe.version.is_none());
     let newest = members
         .filter_map(|member| recipes::serving(recipe, &member.models))
-        .max_by_key(|model| model.version)?;
+        .max_by_key(|model| model.precedence())?;
     let framing = newest.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.framing)?;
     Some(format!("its model {} {}: roll that back first", recipe.model, framing.misfit(recipe.region)?))
 }

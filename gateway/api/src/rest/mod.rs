@@ -22,7 +22,7 @@ use crate::oip::{ModelMetadata, ModelReady, ServerMetadata};
 
 pub use config::ModelConfig;
 pub use logging::{LogChange, LogSettings, logging};
-pub use push::repository_push;
+pub use push::{PushResponse, repository_push};
 pub use repository::{
     Done, IndexRequest, IndexRow, Outcome, index, outcome, repository_change, repository_index,
 };
@@ -56,7 +56,7 @@ pub fn model<'a>(
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
         let models = ctx.described(target).await;
-        let model = models::find(&models, &target.model, target.version.as_deref())?;
+        let model = ctx.gateway.find_ready(&models, &target.model, target.version.as_deref())?;
         Ok(HttpResponse::json(StatusCode::OK, &ModelMetadata::of(model, &models)?))
     })
 }
@@ -75,7 +75,7 @@ pub fn model_config<'a>(
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
         let models = ctx.described(target).await;
-        let model = models::find(&models, &target.model, target.version.as_deref())?;
+        let model = ctx.gateway.find_ready(&models, &target.model, target.version.as_deref())?;
         Ok(HttpResponse::json(StatusCode::OK, &ModelConfig::of(model)))
     })
 }

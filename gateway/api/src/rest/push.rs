@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     admission::auth::Permission,
-    cluster::PushOptions,
+    cluster::{Cluster, PushOptions, PushedModel, models::find},
     endpoints::Target,
     errors::Rejection,
     request_context::RequestContext,
@@ -17,7 +17,13 @@ use lineside_gateway_core::{
         upload::Upload,
     },
 };
-use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
+use lineside_wire::{
+    Fault, FaultCode, ModelInfo, ModelName, ModelVersion,
+    versions::{Stage, signature_changes},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 /// Largest file, in bytes: ONNX is protobuf, which ends there, and it lies on the gateway's disk until it is whole.
 const MODEL_BYTES_MAX: usize = (2 << 30) - 1;
@@ -30,6 +36,24 @@ const ATTACHED_BYTES_MAX: usize = 32 << 20;
 
 /// Longest time that its body may take. It may pause only as long as any other.
 const BODY_WITHIN: Duration = Duration::from_secs(3600);
+
+/// How long the response waits for the version to load, and how often it checks. A client's timeout has to cover it.
+const LOAD_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The model version that a push has created.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PushedModel")]
+pub struct PushResponse {
+    #[serde(flatten)]
+    pushed: PushedModel,
+    /// `serving` or `canary`; absent if the version has not loaded within 5 seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
+    /// The inputs and outputs that differ from those of the version before; absent with `state`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<String>>,
+}
 
 /// Brings a model into the cluster, as its next version or as the one that the path names.
 pub fn repository_push<'a>(
@@ -60,7 +84,7 @@ pub fn repository_push<'a>(
                 .inspect_err(|_| ctx.state.broken = true)?;
             let Some(mut piece) = piece else { break };
             bytes += piece.len();
-            progress.on_bytes(piece.len(), tokio::time::Instant::now());
+            progress.on_bytes(piece.len(), Instant::now());
             if limits.bytes_max < bytes {
                 let text = "HTTP accepts one file of at most 2 GiB: push a larger model, or one with external \
                             weights, with `lineside models push`";
@@ -84,8 +108,27 @@ pub fn repository_push<'a>(
         for model in upload.step_models().await? {
             ctx.shared().auth.may(ctx.caller, Permission::Push, Some(model.as_str()))?;
         }
-        Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
+        let before = find(&ctx.cluster().models(), &target.model, None).ok().cloned();
+        let pushed = upload.finish(options).await?;
+        let loaded = loaded(ctx.cluster(), &pushed).await;
+        let state = loaded.as_ref().map(|new| Stage::of(new.version, &[new]).name());
+        let warnings = loaded.map(|new| before.map(|old| signature_changes(&old, &new)).unwrap_or_default());
+        Ok(HttpResponse::json(StatusCode::CREATED, &PushResponse { pushed, state, warnings }))
     })
+}
+
+/// Waits briefly for a pushed version to take requests.
+async fn loaded(cluster: &dyn Cluster, PushedModel { name, version, .. }: &PushedModel) -> Option<ModelInfo> {
+    let deadline = Instant::now() + LOAD_WAIT;
+    while Instant::now() < deadline {
+        if let Some(model) =
+            find(&cluster.models(), name, Some(version)).ok().filter(|it| it.takes_requests())
+        {
+            return Some(model.clone());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    None
 }
 
 /// The files with which the body begins, by name and length: `with=model.toml:123&with=labels.txt:45`.

@@ -3,7 +3,10 @@
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey};
 use lineside_diagnosis::redundancy::MachineLosses;
-use lineside_wire::{DesiredModel, Fault, ModelName, ModelVersion, NodeId, RollbackParams, RollbackResult};
+use lineside_wire::{
+    DesiredModel, Fault, ModelName, ModelVersion, NodeId, RollbackParams, RollbackResult,
+    versions::DesiredPage,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -29,6 +32,15 @@ pub trait Management: Sync {
 
     /// Returns the versions of a model and their history, if a member that distributes models has had it.
     fn desired(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, Option<DesiredModel>>;
+
+    /// Like [`Self::desired`], with the outcomes of the model's canaries.
+    fn desired_page(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, DesiredPage> {
+        Box::pin(async move {
+            let mut page = DesiredPage::default();
+            page.models.extend(self.desired(model, deadline).await?);
+            Ok(page)
+        })
+    }
 
     /// Puts another version into service.
     fn rollback(

@@ -3,7 +3,7 @@
 use lineside_balancer::InferCall;
 use lineside_wire::{
     CallContext, Fault, FaultCode, InferParams, ModelInfo, ModelName, ModelState, ModelVersion, Parameters,
-    PayloadBuilder, Standing, Task, TaskSpec,
+    PayloadBuilder, Standing, Task, TaskSpec, versions::explain,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -13,7 +13,7 @@ use crate::{
     errors::{invalid, unknown_model, unknown_version},
 };
 
-/// Finds a model's version: the named one, else the latest that is ready, else the latest.
+/// Finds a model's version: the named one, else the serving one, which is not its canary.
 ///
 /// # Errors
 /// The cluster does not have the model or the version.
@@ -24,7 +24,7 @@ pub fn find<'a>(models: &'a [ModelInfo], name: &str, version: Option<&str>) -> R
             let version: Option<ModelVersion> = version.parse().ok();
             named.find(|model| Some(model.version) == version)
         }
-        None => named.max_by_key(|model| (model.state == ModelState::Ready, model.version)),
+        None => named.max_by_key(|model| model.precedence()),
     };
     found.ok_or_else(|| match version {
         Some(version) => unknown_version(models, name, version),
@@ -35,7 +35,7 @@ pub fn find<'a>(models: &'a [ModelInfo], name: &str, version: Option<&str>) -> R
 /// Whether the model accepts requests: it is ready, or loads on demand. Otherwise clients that check readiness first
 /// would never trigger the load.
 pub fn takes_requests(model: &ModelInfo) -> bool {
-    model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
+    model.takes_requests()
 }
 
 /// Returns how many nodes can generate text with this model now, but at least one.
@@ -103,7 +103,7 @@ pub fn only_reranker<'a>(models: &'a [ModelInfo], caller: &Caller) -> Result<&'a
 
 /// The fault of a model that cannot serve now, with the reason.
 pub fn not_ready(model: &ModelInfo) -> Fault {
-    let reason = model.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let reason = model.reason.as_deref().map(explain).map(|reason| format!(": {reason}")).unwrap_or_default();
     let text =
         format!("the model {} version {} is {}{reason}", model.name, model.version, model.state.as_str());
     Fault::new(FaultCode::ModelUnavailable, text)

@@ -284,5 +284,5 @@ impl Target {
 
 fn ready<'a>(models: &'a [ModelInfo], name: &str) -> Option<&'a ModelInfo> {
     let named = models.iter().filter(|model| model.name.as_str() == name && model.state == ModelState::Ready);
-    named.max_by_key(|model| model.version)
+    named.max_by_key(|model| model.precedence())
 }

@@ -1,10 +1,7 @@
 //! `models.history`, `models.rollback` and `models.check_rollback`.
 
 use lineside_gateway_core::admission::auth::{Caller, Permission};
-use lineside_wire::{
-    DesiredVersion, Fault, FaultCode, HistoryEntry, MembersResult, ModelInfo, ModelName, ModelState,
-    ModelVersion, RolloutState, VersionState,
-};
+use lineside_wire::{Fault, FaultCode, HistoryEntry, ModelName, ModelVersion, versions::Stage};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -31,16 +28,22 @@ pub(super) async fn history(
     HistoryParams { model }: HistoryParams,
     deadline: Instant,
 ) -> Result<Value, Fault> {
-    let record = management(shard)?.desired(model.clone(), deadline).await?.ok_or_else(|| {
+    let page = management(shard)?.desired_page(model.clone(), deadline).await?;
+    let record = page.models.first().ok_or_else(|| {
         Fault::new(FaultCode::ModelNotFound, format!("no member that distributes models has had {model}"))
     })?;
     let members = shard.cluster.members();
     let sees_machines = shard.shared.auth.allows(caller, Permission::Cluster, None);
+    let listed =
+        present(&members).flat_map(|member| member.models.iter().map(move |own| (member.name.as_str(), own)));
+    let (names, listed): (Vec<_>, Vec<_>) = listed.filter(|(_, own)| own.name == model).unzip();
     let versions = record.versions.iter().rev().map(|entry| {
-        let (state, nodes) = state(entry, &model, &members);
+        let serving =
+            names.iter().zip(&listed).filter(|(_, own)| own.version == entry.version && own.takes_requests());
+        let nodes = Vec::from_iter(serving.map(|(name, _)| name));
         json!({
             "version": entry.version,
-            "state": state,
+            "state": json_name(page.stage(entry, &listed)),
             "nodes": if sees_machines { nodes } else { Vec::new() },
             "at_ms": entry.at_ms,
             "manifest": entry.manifest.map(|manifest| manifest.short()),
@@ -84,28 +87,12 @@ pub(super) async fn check_rollback(
     )
 }
 
-/// Returns a version's current state, and the machines that serve it.
-fn state<'a>(
-    entry: &DesiredVersion,
-    name: &ModelName,
-    members: &'a MembersResult,
-) -> (&'static str, Vec<&'a str>) {
-    let listed = present(members).flat_map(|member| member.models.iter().map(move |own| (member, own)));
-    let listed: Vec<_> =
-        listed.filter(|(_, own)| own.name == *name && own.version == entry.version).collect();
-    let serves = |own: &ModelInfo| {
-        own.state == ModelState::Ready || own.engine.as_ref().is_some_and(|engine| engine.on_demand)
-    };
-    let serving = listed.iter().filter(|(_, own)| serves(own));
-    let nodes: Vec<_> = serving.map(|(member, _)| member.name.as_str()).collect();
-    let rollout = listed.iter().find_map(|(_, own)| Some(own.engine.as_ref()?.rollout.as_ref()?.state));
-    let state = match (entry.state, rollout) {
-        (VersionState::Removed, _) => "removed",
-        (VersionState::RolledBack, _) => "rolled_back",
-        (VersionState::Active, Some(RolloutState::Running)) => "canary",
-        (VersionState::Active, Some(RolloutState::Back)) => "failed_rollout",
-        (VersionState::Active, _) if nodes.is_empty() => "idle",
-        (VersionState::Active, _) => "serving",
-    };
-    (state, nodes)
+/// Returns the released JSON value of a state.
+const fn json_name(stage: Stage) -> &'static str {
+    match stage {
+        Stage::Failed => "failed_rollout",
+        Stage::RolledBack => "rolled_back",
+        Stage::Retired | Stage::Unavailable => "idle",
+        _ => stage.name(),
+    }
 }

@@ -19,8 +19,7 @@ mod tokenize;
 
 use lineside_gateway_api::{oip, ollama as ollama_api, openai as openai_api, rerank as rerank_api, rest};
 use lineside_gateway_core::{
-    admission::auth::Session, cluster::PushedModel, endpoints::health, errors, json::schema,
-    transport::shared_memory,
+    admission::auth::Session, endpoints::health, errors, json::schema, transport::shared_memory,
 };
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_records as records;
@@ -69,7 +68,7 @@ pub(super) fn schemas() -> Map<String, Value> {
     given.subschema_for::<rest::Done<'_>>();
     given.subschema_for::<rest::LogSettings>();
     given.subschema_for::<Session>();
-    given.subschema_for::<PushedModel>();
+    given.subschema_for::<rest::PushResponse>();
     given.subschema_for::<records::SearchResult>();
     given.subschema_for::<records::Counted>();
     let mut all = taken.take_definitions(true);

@@ -151,7 +151,7 @@ pub fn set(keys: &mut Keys, number: u16, name: &str, value: &Value) {
 /// The version that would judge for a recipe, among those that nodes list.
 pub fn serving<'a>(recipe: &Recipe, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
     let versions = models.iter().filter(|model| is_meant(recipe, model) && model.state == ModelState::Ready);
-    versions.max_by_key(|model| model.version)
+    versions.max_by_key(|model| model.precedence())
 }
 
 fn is_meant(recipe: &Recipe, model: &ModelInfo) -> bool {

@@ -11,6 +11,7 @@ pub mod down_members;
 pub mod fan_out;
 pub(crate) mod initial_sync;
 pub mod isolated_models;
+mod known_models;
 pub mod local_member;
 pub mod resources;
 pub mod state;

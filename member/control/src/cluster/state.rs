@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use lineside_balancer::{Balancer, PeerStatistics, Roster};
 use lineside_certs::Credentials;
 use lineside_discovery::{ClusterView, Counters, Discovery, Member};
+use lineside_distribution::DesiredState;
 use lineside_gateway::MembershipReport;
 use lineside_mesh::{AddressBook, Destination, LinkReport, Mesh};
 use lineside_wire::{
@@ -29,6 +30,7 @@ use super::{
     clock_skew::ClockSkews,
     disagreement::{Disagreement, Disagreements},
     initial_sync::InitialSync,
+    known_models::{known_models, without_removed},
 };
 
 /// How often call statistics are compared with gossip. The view may not change for a long time, but a response proves
@@ -46,6 +48,8 @@ pub struct ClusterState {
     /// Locked only for a comparison.
     initial_sync: Mutex<InitialSync>,
     is_complete: AtomicBool,
+    /// The desired state of models, as far as this member has it.
+    desired: watch::Sender<Arc<DesiredState>>,
     context: ClusterContext,
 }
 
@@ -90,7 +94,7 @@ struct Snapshot {
     roster: Arc<Roster>,
     /// The roster in which the models of those nodes are unavailable.
     usable: Arc<Roster>,
-    /// The models of that roster, and of the members that are still awaited.
+    /// The models of that roster, and those that are known but on no running node.
     models: Arc<[ModelInfo]>,
 }
 
@@ -118,6 +122,7 @@ impl ClusterState {
             disagreements: Mutex::default(),
             initial_sync: Mutex::new(InitialSync::new(context.looks, Instant::now())),
             is_complete: AtomicBool::new(false),
+            desired: watch::Sender::default(),
             context,
         };
         cluster_state.update_balancer(&whole);
@@ -126,6 +131,7 @@ impl ClusterState {
 
     /// Applies each new view, until discovery stops.
     pub async fn follow(self: Arc<Self>, mut views: watch::Receiver<Arc<ClusterView>>) -> &'static str {
+        let mut desired = self.desired.subscribe();
         loop {
             self.apply_view(Arc::clone(&views.borrow_and_update()));
             loop {
@@ -134,10 +140,15 @@ impl ClusterState {
                         Ok(()) => break,
                         Err(_) => return "discovery",
                     },
+                    Ok(()) = desired.changed() => break,
                     () = sleep(COMPARE_INTERVAL), if self.balancer.is_some() => self.compare(),
                 }
             }
         }
+    }
+
+    pub(crate) fn set_desired(&self, desired: Arc<DesiredState>) {
+        self.desired.send_replace(desired);
     }
 
     fn apply_view(&self, view: Arc<ClusterView>) {
@@ -147,7 +158,8 @@ impl ClusterState {
         // Update the balancer first, so that any node that a reader sees serving a model can be called.
         let unreachable = self.unreachable(&view);
         let usable = without_models_of(&unreachable, &roster);
-        let whole = with_awaited(&usable, &self.context);
+        let desired = Arc::clone(&self.desired.borrow());
+        let whole = without_removed(with_awaited(&usable, &self.context), &desired);
         self.update_balancer(&whole);
         self.snapshot.store(Arc::new(Snapshot {
             view,
@@ -155,7 +167,7 @@ impl ClusterState {
             unreachable,
             roster,
             usable,
-            models: whole.shared_models(),
+            models: known_models(&whole, &desired),
         }));
         self.changed.send_replace(());
     }

@@ -17,8 +17,10 @@ use lineside_distribution::{
 use lineside_member_config::Config;
 use lineside_node::{ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles};
 use lineside_wire::{
-    COPIES_MAX, ContentHash, DesiredModel, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName,
-    ModelVersion, NodeId, Severity, SharedModels, SharedPipeline, Standing, problem, wall_clock,
+    COPIES_MAX, ContentHash, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId,
+    Severity, SharedModels, SharedPipeline, Standing, problem,
+    versions::{DesiredPage, RolloutOutcome},
+    wall_clock,
 };
 use tokio::time::Instant;
 
@@ -55,7 +57,9 @@ pub(crate) struct Situation {
     /// Newly fetched replicas.
     pub(crate) arrived: Vec<StoredCopy>,
     /// Another member's desired state.
-    pub heard: Vec<DesiredModel>,
+    pub heard: Vec<DesiredPage>,
+    /// How the local node's canaries ended.
+    pub(crate) outcomes: Vec<RolloutOutcome>,
     /// Whether the desired states of all members have been fetched.
     pub is_synced: bool,
     /// Pending operator commands.
@@ -208,7 +212,7 @@ impl Catalog {
         let Situation { roster, files, models, requests, server, is_settled, usage, now, .. } = situation;
         let in_repository = stamped(&self.versions);
         self.records.files.observe(&in_repository, &self.records.desired);
-        situation.heard.iter().for_each(|model| self.records.desired.merge(model));
+        situation.heard.iter().for_each(|page| self.records.desired.merge_page(page));
         let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
         // Wait for the desired state: earlier releases relay a rollback as a removal, which would delete files.
         if situation.is_synced {
@@ -222,6 +226,7 @@ impl Catalog {
         if situation.is_synced {
             let inventory = Inventory::new(self.own, &copies, &idle, &members);
             self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
+            self.record_outcomes(situation.outcomes, &copies, &roster);
         }
         let is_hashed = |name: &ModelName| {
             let mut own = files.iter().filter(|files| !files.is_copy && files.name == *name);
@@ -236,6 +241,9 @@ impl Catalog {
             // Reconcile immediately, for members of earlier releases.
             let inventory = Inventory::new(self.own, &copies, &idle, &members);
             self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
+        }
+        if situation.is_synced {
+            self.records.desired.withdraw_failed();
         }
         let serving = files.iter().filter(|files| !files.is_copy).map(|files| key(files)).collect();
         self.known.look_for_deleted(&serving, &self.records.desired);

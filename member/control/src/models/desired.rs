@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,10 +13,14 @@ use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_distribution::{DESIRED_MODELS_MAX, DesiredState, LocalFiles};
 use lineside_mesh::{Destination, Mesh, Outbound};
 use lineside_wire::{
-    ContentHash, DesiredModel, DesiredParams, DesiredResult, MemberRow, NodeId, Standing, decode_part, method,
+    ContentHash, DesiredParams, MemberRow, ModelName, NodeId, Standing, decode_part, method,
+    versions::DesiredPage,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
+
+use super::push_targets;
+use crate::cluster::state::ClusterState;
 
 /// The file name, in the replica directory.
 const FILE: &str = "desired.json";
@@ -81,14 +86,14 @@ impl DesiredSync {
     }
 
     /// Fetches a single unmerged state. Merging it usually makes fetching the others unnecessary.
-    pub(super) async fn fetch(&mut self, roster: &Roster) -> Vec<DesiredModel> {
+    pub(super) async fn fetch(&mut self, roster: &Roster) -> Vec<DesiredPage> {
         self.failed.retain(|(_, at)| at.elapsed() < RETRY_AFTER);
         let Some((row, digest)) = self.next(roster) else { return Vec::new() };
         let to = Destination { node: row.node, address: row.address };
         match timeout(FETCH_TIMEOUT, self.pages(to)).await.unwrap_or_else(|_| Err("timeout".to_owned())) {
-            Ok(models) => {
+            Ok(pages) => {
                 self.mark_merged(digest);
-                models
+                pages
             }
             Err(reason) => {
                 tracing::debug!(node = %row.node, reason, "a member's desired state did not arrive");
@@ -125,19 +130,55 @@ impl DesiredSync {
         announced.find(|(_, digest)| !self.merged.contains(digest))
     }
 
-    async fn pages(&self, to: Destination) -> Result<Vec<DesiredModel>, String> {
-        let mut models: Vec<DesiredModel> = Vec::new();
-        while models.len() < DESIRED_MODELS_MAX {
-            let params = DesiredParams { model: None, after: models.last().map(|model| model.name.clone()) };
-            let call = self.mesh.call(to, Outbound::new(method::MODELS_DESIRED, params));
-            let reply = call.await.map_err(|error| error.to_string())?;
-            let page: DesiredResult = decode_part(&reply.result).map_err(|fault| fault.message)?;
-            let is_last = !page.more || page.models.is_empty();
-            models.extend(page.models);
-            if is_last {
+    async fn pages(&self, to: Destination) -> Result<Vec<DesiredPage>, String> {
+        let (mut pages, mut models, mut after) = (Vec::new(), 0, None);
+        while models < DESIRED_MODELS_MAX {
+            let page = page(&self.mesh, to, DesiredParams { model: None, after }).await?;
+            after = page.models.last().filter(|_| page.more).map(|model| model.name.clone());
+            models += page.models.len();
+            pages.push(page);
+            if after.is_none() {
                 break;
             }
         }
-        Ok(models)
+        Ok(pages)
+    }
+}
+
+async fn page(mesh: &Mesh, to: Destination, params: DesiredParams) -> Result<DesiredPage, String> {
+    let reply = mesh.call(to, Outbound::new(method::MODELS_DESIRED, params)).await;
+    decode_part(&reply.map_err(|error| error.to_string())?.result).map_err(|fault| fault.message)
+}
+
+/// Fetches a model's desired state from the first of the [`push_targets`] that keeps the outcomes of canaries.
+pub async fn ask_desired<'a>(
+    mesh: &Mesh,
+    rows: &'a [MemberRow],
+    name: &ModelName,
+) -> Option<(&'a MemberRow, DesiredPage)> {
+    for row in push_targets(rows) {
+        let to = Destination { node: row.node, address: row.address };
+        let params = DesiredParams { model: Some(name.clone()), after: None };
+        // After a failure the caller asks the first member itself, and reports its error.
+        let page = timeout(FETCH_TIMEOUT, page(mesh, to, params)).await.ok()?.ok()?;
+        if page.outcomes.is_some() {
+            return Some((row, page));
+        }
+    }
+    None
+}
+
+/// Keeps a copy of the desired state for a gateway that distributes no models, until it is aborted.
+pub async fn follow_desired(own: NodeId, mesh: Mesh, cluster_state: Arc<ClusterState>) -> &'static str {
+    let (mut sync, mut desired) = (DesiredSync::new(own, mesh), Arc::<DesiredState>::default());
+    let mut members = cluster_state.changed();
+    loop {
+        let pages = sync.fetch(&cluster_state.roster()).await;
+        if pages.is_empty() {
+            drop(timeout(RETRY_AFTER, members.changed()).await);
+        } else {
+            pages.iter().for_each(|page| Arc::make_mut(&mut desired).merge_page(page));
+            cluster_state.set_desired(Arc::clone(&desired));
+        }
     }
 }

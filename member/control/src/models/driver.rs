@@ -113,6 +113,7 @@ impl ModelSharing {
                 now: Instant::now(),
                 arrived: std::mem::take(&mut arrived),
                 heard,
+                outcomes: node.rollout_outcomes(),
                 is_synced,
                 requests: std::mem::take(&mut pending),
                 server: Arc::clone(&server),
@@ -134,6 +135,11 @@ impl ModelSharing {
                 }
             };
             pending.extend(decision.waiting);
+            // Before the node gets a version's files, so that it knows how their canary ended.
+            if let Some(desired) = &decision.desired {
+                node.set_rollout_outcomes(desired.outcomes().cloned().collect());
+                cluster_state.set_desired(Arc::clone(desired));
+            }
             server.publish(decision.sources, decision.desired);
             decision.shared.desired.into_iter().for_each(|digest| sync.mark_merged(digest));
             node.set_cluster_models(&decision.cluster);
@@ -200,9 +206,7 @@ async fn peer_models_changed(
 
 fn rollouts_of(row: &MemberRow) -> impl Iterator<Item = (&ModelName, ModelVersion, RolloutState)> {
     let models = row.member.iter().flat_map(|member| &member.models);
-    models.filter_map(|model| {
-        Some((&model.name, model.version, model.engine.as_ref()?.rollout.as_ref()?.state))
-    })
+    models.filter_map(|model| Some((&model.name, model.version, model.rollout_state()?)))
 }
 
 fn shared_of(row: &MemberRow) -> Option<(bool, Option<&SharedModels>)> {

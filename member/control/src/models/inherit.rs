@@ -11,11 +11,11 @@ use std::{
 
 use bytes::Bytes;
 use lineside_disk::FileWorker;
-use lineside_distribution::{Manifest, inherited, replace_file};
+use lineside_distribution::{Manifest, inherited, replace_file, without_canary};
 use lineside_mesh::{Destination, Mesh, Outbound, joined_payloads};
 use lineside_wire::{
-    ContentHash, Fault, FaultCode, ManifestParams, MemberRow, ModelCopy, ModelManifest, ModelName,
-    ModelState, ModelVersion, PIECE_BYTES, PieceParams, Standing, decode_part, method,
+    ContentHash, Fault, FaultCode, ManifestParams, MemberRow, MemberState, ModelCopy, ModelManifest,
+    ModelName, ModelState, ModelVersion, PIECE_BYTES, PieceParams, Standing, decode_part, method,
 };
 use tokio::time::timeout;
 
@@ -51,13 +51,13 @@ impl Inheritance {
     /// Like [`Self::is_pending`], for versions up to `version`. A recipe can load an older version beside the newest.
     #[must_use]
     pub fn is_pending_up_to(rows: &[MemberRow], (name, version): (&ModelName, Option<ModelVersion>)) -> bool {
-        let is_in_range = |own: &ModelVersion| version.is_none_or(|version| *own <= version);
         let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
         let sharing = alive
             .filter_map(|row| row.member.as_ref())
             .filter_map(|member| Some((member, member.shared.as_ref()?)));
         let (mut serving, mut announced) = (None, None);
         for (member, shared) in sharing {
+            let is_in_range = |own: &ModelVersion| is_base(member, (name, version), *own);
             // A version with a reason serves from files that have changed since, and is not announced.
             let ready = member
                 .models
@@ -147,12 +147,14 @@ impl Inheritance {
         directory: &Path,
     ) -> Result<Option<Self>, PushError> {
         let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
-        let shared = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
-        let copies = shared.flat_map(|(row, shared)| shared.copies.iter().map(move |copy| (row, copy)));
-        let is_candidate = |copy: &ModelCopy| {
-            copy.name == *name && copy.serves && version.is_none_or(|version| copy.version <= version)
-        };
-        let copies: Vec<_> = copies.filter(|(_, copy)| is_candidate(copy)).collect();
+        let copies = present.filter_map(|row| Some((row, row.member.as_ref()?))).flat_map(|(row, member)| {
+            let copies = member.shared.iter().flat_map(|shared| &shared.copies);
+            let serving = copies.filter(|copy| copy.name == *name && copy.serves);
+            serving
+                .filter(move |copy| is_base(member, (name, version), copy.version))
+                .map(move |copy| (row, copy))
+        });
+        let copies: Vec<_> = copies.collect();
         let holders_of = |base: &ModelCopy| {
             let same = copies.iter().filter(|(_, copy)| copy.manifest == base.manifest);
             same.map(|(row, _)| Destination { node: row.node, address: row.address }).collect::<Vec<_>>()
@@ -175,6 +177,30 @@ impl Inheritance {
     pub fn names(&self) -> Vec<String> {
         self.files.keys().map(|path| path.strip_prefix("version/").unwrap_or(path).to_owned()).collect()
     }
+}
+
+/// Whether a member's version `own` can be inherited from, up to `version`. A canary can only if it is the one named.
+fn is_base(
+    member: &MemberState,
+    (name, version): (&ModelName, Option<ModelVersion>),
+    own: ModelVersion,
+) -> bool {
+    let listed = member.models.iter().find(|model| model.name == *name && model.version == own);
+    version.is_none_or(|version| own <= version)
+        && listed.is_some_and(|model| model.is_stable() || version == Some(own))
+}
+
+/// Takes `--canary` out of downloaded settings, since it was for one push.
+fn drop_canary(mut files: BTreeMap<String, PathBuf>) -> std::io::Result<BTreeMap<String, PathBuf>> {
+    for path in ["model.toml", "version/model.toml"] {
+        let Some(file) = files.get(path) else { continue };
+        match without_canary(&String::from_utf8_lossy(&fs::read(file)?)) {
+            Some(settings) if settings.is_empty() => drop(files.remove(path)),
+            Some(settings) => fs::write(file, settings)?,
+            None => {}
+        }
+    }
+    Ok(files)
 }
 
 async fn download(
@@ -214,7 +240,9 @@ async fn download(
         };
         disk.run(append).await.map_err(|error| error.to_string())?;
     }
-    Ok(files)
+    disk.run(move || drop_canary(files).map_err(|error| error.to_string()))
+        .await
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod fetches;
 mod inherit;
 mod loads;
 mod needs;
+mod outcomes;
 mod pins;
 mod pipelines;
 mod push;
@@ -31,6 +32,7 @@ use lineside_member_config::Config;
 
 use crate::data_dir::state_directory;
 pub use catalog::{Catalog, is_by_removal};
+pub use desired::{ask_desired, follow_desired};
 pub use driver::{ModelSharing, SharingProblem, on_thread};
 pub use inherit::Inheritance;
 pub use needs::{Follower, Need};

@@ -1,9 +1,7 @@
 //! Rejects a change of a model that would leave a member of a pair without it, or does not fit a station's region.
 
 use lineside_distribution::{DesiredState, ListedMember, Machine, PartialCopy, place};
-use lineside_wire::{
-    Fault, FaultCode, ModelCopy, ModelName, ModelVersion, NodeId, VersionState, teaching::Framing,
-};
+use lineside_wire::{Fault, FaultCode, ModelCopy, ModelName, ModelVersion, NodeId, teaching::Framing};
 
 /// A member that must serve a model itself.
 #[derive(Clone, Debug)]
@@ -52,7 +50,7 @@ pub(super) fn check_remainder(
     desired: &DesiredState,
     members: &[ListedMember<'_>],
 ) -> Result<(), Fault> {
-    let is_active = |version: ModelVersion| desired.state(name, version) == VersionState::Active;
+    let is_active = |version: ModelVersion| desired.may_serve(name, version);
     let machines = machines(needs, members);
     let copies = machines.iter().flat_map(|machine| &machine.shared.copies);
     // An idle replica may lack its version's placement, so prefer one that has it.

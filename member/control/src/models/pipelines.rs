@@ -85,7 +85,7 @@ pub(super) fn outdated_pins(
 ) -> Vec<VersionId> {
     let is_outdated = |id: &VersionId| {
         let is_newer = |copy: &&ModelCopy| copy.name == id.name && id.version < copy.version && !copy.partial;
-        let is_active = |copy: &ModelCopy| desired.state(&copy.name, copy.version) == VersionState::Active;
+        let is_active = |copy: &ModelCopy| desired.may_serve(&copy.name, copy.version);
         let theirs = || others.iter().flat_map(|machine| &machine.shared.copies).filter(is_newer);
         // In a rollout the older version is still the default.
         let models = roster.models().iter().filter(|model| model.name == id.name);
@@ -151,7 +151,7 @@ pub(super) fn check_push(
     });
     let available = listed.chain(held).chain(idle).chain(pushed);
     let available: BTreeSet<_> =
-        available.filter(|(name, version)| desired.state(name, *version) == VersionState::Active).collect();
+        available.filter(|(name, version)| desired.may_serve(name, *version)).collect();
     let is_missing =
         |used: &&UsedModel| !available.iter().any(|(name, version)| used.matches(name, *version));
     let missing: Vec<_> = models.iter().filter(is_missing).map(ToString::to_string).collect();

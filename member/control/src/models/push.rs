@@ -7,8 +7,8 @@ use lineside_disk::FileWorker;
 use lineside_distribution::{Manifest, read_piece};
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound, Reply};
 use lineside_wire::{
-    Empty, Fault, FaultCode, MemberRow, ModelName, ModelVersion, OfferParams, OfferResult, PIECE_BYTES,
-    PayloadBuilder, PieceParams, Standing, decode_part, method,
+    Empty, Fault, FaultCode, MemberRow, ModelName, ModelState, ModelVersion, OfferParams, OfferResult,
+    PIECE_BYTES, PayloadBuilder, PieceParams, Standing, decode_part, method,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -88,6 +88,14 @@ impl Push {
                 "no running member with model distribution (node.share) has a release that can load it";
             return Err(PushError::Refused(Fault::new(FaultCode::ModelUnavailable, text)));
         }
+        // Only a member that has loaded the model can start a canary beside it.
+        targets.sort_by_key(|row| {
+            let mut models = row.member.iter().flat_map(|member| &member.models);
+            (
+                !is_upgraded(row),
+                !models.any(|model| model.name == self.name && model.state == ModelState::Ready),
+            )
+        });
         Ok(targets)
     }
 

@@ -10,8 +10,9 @@ use lineside_balancer::Roster;
 use lineside_distribution::{Author, Commands, Inventory, ListedMember, Manifest, StoreError, is_removed};
 use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
-    Fault, FaultCode, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelState, ModelVersion, OfferParams,
-    OfferResult, RemoveResult, RollbackParams, RollbackResult, RolloutState, UsedModel, VersionState,
+    Fault, FaultCode, MemberState, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelState, ModelVersion,
+    OfferParams, OfferResult, RemoveResult, RollbackParams, RollbackResult, RolloutState, Standing,
+    UsedModel, VersionState,
 };
 
 use super::{
@@ -153,7 +154,7 @@ impl Catalog {
                     .filter(|model| model.name == name && model.state == ModelState::Ready);
                 let plan = |result: RollbackResult| RollbackPlan {
                     repository: self.repository_with(&name, result.version),
-                    serving: serving.max_by_key(|model| model.version).map(Capabilities::of),
+                    serving: serving.max_by_key(|model| model.precedence()).map(Capabilities::of),
                     result,
                 };
                 Reply::Plan(answer, outcome.map(plan))
@@ -226,7 +227,8 @@ impl Catalog {
         // Pushing an older version's content should make it the latest, so without a number only the newest matches.
         let is_target = |number: ModelVersion| match version {
             Some(wanted) => *wanted == number,
-            None => newest.is_none_or(|newest| newest <= number),
+            // A failed content that is pushed again gets a new number, and with it another canary.
+            None => newest.is_none_or(|newest| newest <= number) && !desired.has_failed(name, number),
         };
         if let Some(same) =
             existing.available.iter().find(|copy| copy.manifest == hash && is_target(copy.version))
@@ -265,8 +267,9 @@ impl Catalog {
         }
         let serving =
             existing.listed.iter().filter(|model| model.state == ModelState::Ready && model.version < number);
-        let before =
-            serving.max_by_key(|model| model.version).map(|model| (model.version, Capabilities::of(model)));
+        let before = serving
+            .max_by_key(|model| model.precedence())
+            .map(|model| (model.version, Capabilities::of(model)));
         let offered = match offered {
             Some(offered) => offered,
             None => self.begin(name, number, manifest, server)?,
@@ -278,8 +281,7 @@ impl Catalog {
                 offered.partial.abandon();
                 return Err(fault);
             }
-            let is_update = newest.is_some() && (!existing.available.is_empty() || before.is_some());
-            if params.validate && self.needs_trial(&offered, is_update, existing, server)? {
+            if params.validate && self.needs_trial(&offered, existing, server)? {
                 return Ok(Offered::Unvalidated(offered, before));
             }
             server.offered().remove(&hash);
@@ -293,7 +295,6 @@ impl Catalog {
     fn needs_trial(
         &self,
         offered: &Fetching,
-        is_update: bool,
         existing: &ExistingVersions<'_>,
         server: &PieceServer,
     ) -> Result<bool, Fault> {
@@ -304,8 +305,7 @@ impl Catalog {
         match check_push(partial, existing.roster, &self.records.desired) {
             // A trial needs the pipeline's models. Without them, errors surface on the machines that load it.
             Ok(Some(models)) => Ok(models.iter().all(serves_here)),
-            // A first version has nothing to inherit or lose, and its regular load reports any errors.
-            Ok(None) => Ok(is_update),
+            Ok(None) => Ok(true),
             Err(why) => {
                 // Release the version number for the next push.
                 server.offered().remove(&partial.copy.manifest);
@@ -353,22 +353,38 @@ impl Catalog {
     }
 }
 
-/// The versions of a model that cannot serve on some node and serve on none. With `skips_unproven`, also those that lie
-/// between a version and the one that its rollout compared it with: they never took over.
+/// The versions of a model that have failed to load on every running member that has them. With `skips_unproven`, also
+/// those between a version and its rollout's baseline: they never took over, which 0.6.0 did not record.
 fn broken_versions(roster: &Roster, name: &ModelName, skips_unproven: bool) -> BTreeSet<ModelVersion> {
-    let models = || roster.models().iter().filter(|model| model.name == *name);
-    let rollout = |model: &ModelInfo| model.engine.as_ref()?.rollout.clone();
+    let present = roster.rows().iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let members = Vec::from_iter(present.filter_map(|row| row.member.as_ref()));
     let is_broken = |model: &&ModelInfo| {
-        let is_on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
-        let has_failed = model.state == ModelState::Unavailable
-            && !is_on_demand
-            && !model.reason.as_deref().is_some_and(is_by_order);
-        has_failed || rollout(model).is_some_and(|info| info.state == RolloutState::Back)
+        model.name == *name
+            && model.state == ModelState::Unavailable
+            && !model.takes_requests()
+            && model.rollout_state() != Some(RolloutState::Back)
+            && !model.reason.as_deref().is_some_and(is_by_order)
     };
-    let passed = models().filter(|model| skips_unproven && model.state == ModelState::Ready);
-    let passed =
-        passed.filter_map(|model| Some((rollout(model)?.from.0..model.version.0).skip(1).take(SKIPPED_MAX)));
-    models().filter(is_broken).map(|model| model.version).chain(passed.flatten().map(ModelVersion)).collect()
+    let may_load = |member: &MemberState, version: ModelVersion| {
+        let has_files = member.shared.as_deref().is_some_and(|shared| {
+            shared.copies.iter().any(|copy| copy.name == *name && copy.version == version && !copy.partial)
+                || shared.idle.get(name).is_some_and(|idle| idle.contains(&version))
+        });
+        has_files && !member.models.iter().filter(is_broken).any(|model| model.version == version)
+    };
+    let broken =
+        members.iter().flat_map(|member| &member.models).filter(is_broken).map(|model| model.version);
+    let ready = roster
+        .models()
+        .iter()
+        .filter(|model| skips_unproven && model.name == *name && model.takes_requests());
+    let between =
+        ready.filter_map(|model| Some(model.engine.as_ref()?.rollout.as_ref()?.from.0..model.version.0));
+    let unproven = between.flat_map(|versions| versions.skip(1).take(SKIPPED_MAX)).map(ModelVersion);
+    broken
+        .filter(|version| !members.iter().any(|member| may_load(member, *version)))
+        .chain(unproven)
+        .collect()
 }
 
 /// The number above all that are taken.

@@ -254,7 +254,7 @@ impl PieceServer {
             method::MODELS_DESIRED => {
                 respond(
                     call.reply,
-                    decode_part(&call.params).map(|params| self.desired.load().page(&params)),
+                    decode_part(&call.params).map(|params| self.desired.load().page_with_outcomes(&params)),
                 );
             }
             _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call, Vec::new(), Vec::new()))),

@@ -9,11 +9,11 @@ use lineside_gateway::management::{Management, Reading, Resources, RollbackCheck
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::fan_out::{self, AskError},
-    models::{RollbackOrder, check_rollback, push_targets},
+    models::{RollbackOrder, ask_desired, check_rollback, push_targets},
 };
 use lineside_wire::{
-    DesiredModel, DesiredParams, DesiredResult, Empty, Fault, FaultCode, ModelName, RollbackParams,
-    RollbackResult, Standing, StatisticsParams, StatisticsResult, method,
+    DesiredModel, DesiredParams, Empty, Fault, FaultCode, ModelName, RollbackParams, RollbackResult,
+    Standing, StatisticsParams, StatisticsResult, method, versions::DesiredPage,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -57,11 +57,17 @@ impl Management for ClusterBackend {
     }
 
     fn desired(&self, model: ModelName, deadline: Instant) -> Later<'_, Option<DesiredModel>> {
+        Box::pin(async move { Ok(self.desired_page(model, deadline).await?.models.pop()) })
+    }
+
+    fn desired_page(&self, model: ModelName, deadline: Instant) -> Later<'_, DesiredPage> {
         Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            if let Some((_, page)) = ask_desired(self.pool.transport(), roster.rows(), &model).await {
+                return Ok(page);
+            }
             let params = DesiredParams { model: Some(model), after: None };
-            let result: DesiredResult =
-                self.ask_distributor(method::MODELS_DESIRED, &params, deadline).await?;
-            Ok(result.models.into_iter().next())
+            self.ask_distributor(method::MODELS_DESIRED, &params, deadline).await
         })
     }
 

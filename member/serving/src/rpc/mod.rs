@@ -3,4 +3,5 @@
 pub(crate) mod cluster_watch;
 mod holdings;
 pub mod mesh_adapters;
+mod rollout;
 pub mod service;

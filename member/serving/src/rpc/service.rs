@@ -45,7 +45,7 @@ use lineside_wire::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{cluster_watch, holdings};
+use super::{cluster_watch, holdings, rollout};
 use crate::{
     audit::author,
     gateway::budgets,
@@ -399,6 +399,9 @@ impl MemberService {
                         rest.await;
                     }
                 }))
+            }
+            Some(node) if call.method == method::MODELS_ROLLOUT => {
+                rollout::serve(self, Arc::clone(node), call)
             }
             Some(node) => node.serve(call),
             None if call.method == method::MODELS_STATISTICS => answer(call, &StatisticsResult::default()),

@@ -28,14 +28,11 @@ pub fn serve_model_change(directory: Arc<Directory>, pieces: Arc<PieceServer>, c
     // The server rejects params that cannot be read.
     let Ok(Params { name }) = decode_part(&call.params) else { return pieces.serve(call) };
     Served::Later(Box::pin(async move {
+        if let Err(fault) = directory.require_pairs(&name).await {
+            return call.reply.fail(&fault, None);
+        }
         let mut needs = Vec::new();
         for (station, has_stand_in) in directory.pairs_using(&name) {
-            if needs_both(&station)
-                && let Err(why) = directory.require_both(&station).await
-            {
-                let text = format!("nothing was changed: station {}: {why}", station.name);
-                return call.reply.fail(&Fault::new(FaultCode::InvalidRequest, text), None);
-            }
             let roster = directory.cluster_state.roster();
             for member in station.members().filter(|_| !has_stand_in) {
                 let Some(state) = known(member, roster.rows()).and_then(|row| row.member.as_ref()) else {
@@ -70,6 +67,19 @@ fn followers(config: &Config, model: &ModelName) -> Vec<Follower> {
 }
 
 impl Directory {
+    /// Checks that no member of a pair would miss a change of this model.
+    pub(crate) async fn require_pairs(&self, model: &ModelName) -> Result<(), Fault> {
+        for (station, _) in self.pairs_using(model) {
+            if needs_both(&station)
+                && let Err(why) = self.require_both(&station).await
+            {
+                let text = format!("nothing was changed: station {}: {why}", station.name);
+                return Err(Fault::new(FaultCode::InvalidRequest, text));
+            }
+        }
+        Ok(())
+    }
+
     /// What keeps this member from taking these settings. `revision` says which members get them.
     pub(crate) async fn check_push(&self, new: &Config, revision: Option<&SettingsRevision>) -> Vec<String> {
         let old = self.config();

@@ -47,6 +47,9 @@ pub(super) struct ModelInUse {
     pub(super) pin: Option<ModelVersion>,
     pub(super) version: Option<ModelVersion>,
     pub(super) manifest: Option<ContentHash>,
+    /// Whether `version` is a canary, so that the one before it still judges parts too.
+    #[serde(default)]
+    pub(super) is_canary: bool,
 }
 
 /// A change that the cluster has stored.
@@ -65,8 +68,10 @@ pub enum PairChange<'a> {
     },
     /// A pushed version of a model, with the hash of its manifest.
     Pushed(&'a ModelName, ModelVersion, &'a str),
-    /// Versions that were rolled back or removed.
+    /// Versions that were rolled back, aborted or removed.
     Withdrawn(&'a ModelName, &'a BTreeSet<ModelVersion>),
+    /// A canary that was promoted.
+    Promoted(&'a ModelName, ModelVersion),
 }
 
 impl<'a> PairChange<'a> {
@@ -150,6 +155,7 @@ impl<'a> PairChange<'a> {
                     keys.iter().any(|key| pushed.sets(key) && (pending || changed.contains(key)))
                 }
                 Self::Pushed(name, version, _) => uses(name, &|pin| pin == *version),
+                Self::Promoted(name, _) => uses(name, &|_| false),
                 Self::Withdrawn(name, versions) => uses(name, &|pin| versions.contains(&pin)),
             }
     }
@@ -173,6 +179,10 @@ impl<'a> PairChange<'a> {
                     used.version > Some(*version)
                         || used.manifest.is_some_and(|it| it.to_string() == *manifest)
                 }),
+            Self::Promoted(name, version) => models
+                .iter()
+                .filter(|used| used.name == **name && used.pin.is_none())
+                .all(|used| used.version >= Some(*version) && !used.is_canary),
             Self::Withdrawn(name, versions) => !models
                 .iter()
                 .any(|used| used.name == **name && used.version.is_some_and(|it| versions.contains(&it))),

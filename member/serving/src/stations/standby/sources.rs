@@ -6,7 +6,7 @@ use lineside_distribution::DesiredState;
 use lineside_member_config::{Config, Judging};
 use lineside_member_control::{models::PieceServer, pushed_settings::SettingsRpc};
 use lineside_station::StationConfig;
-use lineside_wire::{ModelAction, ModelName, ModelVersion, UsedModel, VersionState, fingerprint};
+use lineside_wire::{ModelAction, ModelName, ModelVersion, UsedModel, fingerprint};
 
 use super::{
     confirmation::{ModelInUse, Running},
@@ -86,8 +86,9 @@ impl Directory {
             .unwrap_or_default();
         let content = self.fingerprint(model.name.as_str(), model.version.map(|version| version.0)).ok();
         let in_use = |used: &UsedModel| {
-            let version =
-                loaded.iter().filter(|id| used.matches(&id.name, id.version)).map(|id| id.version).max();
+            let versions =
+                || loaded.iter().filter(|id| used.matches(&id.name, id.version)).map(|id| id.version);
+            let version = versions().max();
             let mut copies = state.shared.iter().flat_map(|shared| &shared.copies);
             let copy =
                 copies.find(|copy| copy.serves && copy.name == used.name && Some(copy.version) == version);
@@ -96,6 +97,7 @@ impl Directory {
                 pin: used.version,
                 version,
                 manifest: copy.map(|it| it.manifest),
+                is_canary: used.name == model.name && versions().min() != version,
             }
         };
         let own = in_use(model);
@@ -135,12 +137,13 @@ fn settings_keys(config: &Config, station: &StationConfig) -> BTreeSet<String> {
 fn counter(desired: &DesiredState, used: &ModelInUse) -> Option<u64> {
     let model = desired.models().find(|model| model.name == used.name)?;
     let wanted = model.versions.iter().rfind(|entry| {
-        used.pin.is_none_or(|pin| pin == entry.version)
-            && desired.state(&used.name, entry.version) == VersionState::Active
+        used.pin.is_none_or(|pin| pin == entry.version) && desired.may_serve(&used.name, entry.version)
     })?;
     let command =
         model.history.iter().rfind(|it| !matches!(it.action, ModelAction::Add | ModelAction::Replace));
     // The oldest entry stands for a command that has left the history, so that the counter never falls.
     let counter = command.or(model.history.first()).map_or(0, |entry| entry.revision.counter);
-    (Some(wanted.version) == used.version && wanted.manifest == used.manifest).then_some(counter)
+    let awaits_promotion = used.is_canary && desired.outcome(&used.name, wanted.version).is_some();
+    (!awaits_promotion && Some(wanted.version) == used.version && wanted.manifest == used.manifest)
+        .then_some(counter)
 }

@@ -1,0 +1,85 @@
+//! `lineside models push --canary`: gives one version a rollout, without a change to the user's files.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use lineside_distribution::{with_canary, without_canary};
+use lineside_wire::{ModelInfo, ModelState, ModelVersion, VersionPolicy};
+use toml::de::DeTable;
+
+/// The settings of a version by their paths in a manifest. The first that is there counts.
+const SETTINGS: [&str; 4] = ["version/model.toml", "version/config.pbtxt", "model.toml", "config.pbtxt"];
+
+/// Checks that nodes would run `version` as a canary beside the `serving` one, rather than switch at once.
+pub(super) fn check(serving: Option<&ModelInfo>, version: Option<ModelVersion>) -> Result<(), String> {
+    let serving = serving.filter(|model| model.state == ModelState::Ready);
+    let serving = serving.ok_or("no version is loaded that a canary could be compared with")?;
+    let engine = serving.engine.clone().unwrap_or_default();
+    if engine.text.is_some() || engine.stateful {
+        Err("language models and stateful models have no canaries".to_owned())
+    } else if matches!(engine.versions, Some(VersionPolicy::Specific(_))) {
+        Err("a model whose `versions` lists numbers has no canaries".to_owned())
+    } else if version.is_some_and(|version| version <= serving.version) {
+        Err(format!("a canary needs a version above {}, which serves", serving.version))
+    } else {
+        Ok(())
+    }
+}
+
+/// Replaces the settings among `files` by a copy in `directory` whose rollout starts at `percent`.
+pub(super) fn apply(
+    files: &mut BTreeMap<String, PathBuf>,
+    percent: u8,
+    directory: &Path,
+) -> Result<(), String> {
+    let path = SETTINGS.into_iter().find(|path| files.contains_key(*path)).unwrap_or(SETTINGS[0]);
+    if path.ends_with("config.pbtxt") {
+        return Err("a canary needs a model.toml, which would replace its config.pbtxt".to_owned());
+    }
+    if files.keys().any(|path| path.ends_with(".signature")) {
+        return Err(
+            "its signature would not cover the canary: set `rollout` in its model.toml, and sign that"
+                .to_owned(),
+        );
+    }
+    let unusable = |error: &dyn std::fmt::Display| format!("its model.toml cannot take a rollout: {error}");
+    let bytes =
+        files.get(path).map(fs::read).transpose().map_err(|error| unusable(&error))?.unwrap_or_default();
+    let settings = lineside_disk::text::decode(bytes).map_err(|error| unusable(&error))?;
+    let copy = directory.join("canary.toml");
+    fs::write(&copy, rewritten(&settings, percent).map_err(|error| unusable(&error))?)
+        .map_err(|error| unusable(&error))?;
+    files.insert(path.to_owned(), copy);
+    Ok(())
+}
+
+fn rewritten(settings: &str, percent: u8) -> Result<String, toml::de::Error> {
+    // A pulled version has the lines of its own push.
+    let settings = without_canary(settings).unwrap_or_else(|| settings.to_owned());
+    let own = DeTable::parse(&settings)?.get_ref().get("rollout").map(toml::Spanned::span);
+    Ok(with_canary(&settings, own.unwrap_or_default(), percent))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_rollout_changes_and_the_next_version_inherits_the_original() {
+        for settings in [
+            "",
+            "[predict]\nrollout = 1",
+            "copies = 2\r\n  'rollout'='shadow' # why\r\nplace = 'a'\r\n",
+            "rollout = \"\"\"\n5%,\n50%\"\"\"\nrollout_nok_difference = '5%'",
+        ] {
+            let canary = rewritten(&rewritten(settings, 100).unwrap(), 10).unwrap();
+            let mut expected: toml::Table = settings.parse().unwrap();
+            expected.insert("rollout".to_owned(), "10%, 100%".into());
+            assert_eq!(canary.parse(), Ok(expected));
+            assert_eq!(without_canary(&canary).as_deref(), Some(settings));
+        }
+    }
+}

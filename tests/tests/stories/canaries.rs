@@ -1,0 +1,139 @@
+//! A model's second version harms no client, and a model without a node is unavailable rather than unknown.
+
+use lineside_tests::{Plan, TestCluster, eventually};
+
+use super::{
+    copying::{empty, serves},
+    updates::{ADD, put, retrained, run, start_each},
+};
+
+pub(crate) const GENERATE: &[u8] = br#"{"a": [1], "b": [2]}"#;
+pub(crate) const INFER: &[u8] = br#"{"inputs": [{"name": "a", "datatype": "FP32", "shape": [1], "data": [1]},
+    {"name": "b", "datatype": "FP32", "shape": [1], "data": [2]}]}"#;
+
+/// The sample `add`, with another name of the same length for a tensor.
+pub(crate) fn renamed(old: &[u8], new: &[u8]) -> Vec<u8> {
+    let mut model = ADD.to_vec();
+    for at in (1..ADD.len()).filter(|at| usize::from(ADD[at - 1]) == old.len() && ADD[*at..].starts_with(old))
+    {
+        model[at..at + old.len()].copy_from_slice(new);
+    }
+    model
+}
+
+async fn every_route_responds(cluster: &TestCluster, name: &str, status: u16) {
+    eventually(&format!("every route of {name} responds with {status}"), async || {
+        let (mut http, mut statuses) = (cluster.http(name), Vec::new());
+        for route in ["", "/ready", "/config"] {
+            statuses.push(http.get(&format!("/v2/models/add{route}")).await.unwrap().status);
+        }
+        for (route, body) in
+            [("infer", INFER), ("versions/1/infer", INFER), ("generate", GENERATE), ("predict", GENERATE)]
+        {
+            statuses.push(http.post(&format!("/v2/models/add/{route}"), &[], body).await.unwrap().status);
+        }
+        if statuses.iter().all(|own| *own == status) { Ok(()) } else { Err(format!("{statuses:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_canary_with_other_inputs_fails_no_request_and_serves_only_when_it_is_named() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    start_each(&mut cluster, [Plan::up("press").set("node.share", true)]).await;
+    serves(&cluster, "press", "add", &[1]).await;
+    let file = put(&cluster.path("laptop/add.onnx"), &renamed(b"b", b"c"));
+    let said = run(&cluster, "press", &["models", "push", &file, "--canary", "50%"]).await;
+    assert!(said.contains("version 2 is a canary") && said.contains("to a:FP32[-1] c:FP32[-1]"), "{said}");
+    for _ in 0..20 {
+        let response = cluster.http("press").post("/v2/models/add/generate", &[], GENERATE).await.unwrap();
+        assert_eq!(response.json()["model_version"], "1", "{}", response.text());
+    }
+    serves(&cluster, "press", "add", &[1]).await;
+    cluster
+        .lineside("press", &["rollout", "promote", "add"])
+        .await
+        .assert_failed(1, &["no canary", "--version 2"]);
+    run(&cluster, "press", &["rollout", "promote", "add", "--version", "2"]).await;
+    serves(&cluster, "press", "add", &[2]).await;
+    let audit = run(&cluster, "press", &["certs", "audit"]).await;
+    assert!(audit.contains("canary version 2 promoted"), "{audit}");
+}
+
+#[tokio::test]
+async fn a_node_that_missed_an_abort_never_returns_to_that_version() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let weld = empty(&cluster, "weld");
+    start_each(&mut cluster, [Plan::up("press").set("node.share", true), weld]).await;
+    serves(&cluster, "weld", "add", &[1]).await;
+    put(&cluster.models().join("add/2/model.toml"), b"rollout = \"10%\"");
+    put(&cluster.models().join("add/2/model.onnx"), &retrained(ADD, 2));
+    serves(&cluster, "weld", "add", &[1, 2]).await;
+    cluster.member("weld").terminate();
+    cluster.member_mut("weld").ended().await;
+    run(&cluster, "press", &["rollout", "abort", "add"]).await;
+    run(&cluster, "press", &["models", "push", &put(&cluster.path("laptop/add.onnx"), &retrained(ADD, 3))])
+        .await;
+    cluster.restart("weld").await;
+    serves(&cluster, "weld", "add", &[3]).await;
+    run(&cluster, "weld", &["models", "rm", "add", "--version", "3"]).await;
+    for name in ["press", "weld"] {
+        serves(&cluster, name, "add", &[1]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_model_is_unavailable_however_its_node_went_away_and_unknown_once_it_is_removed() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    put(&cluster.models().join("add/model.toml"), b"copies = 1");
+    let weld = empty(&cluster, "weld").detecting();
+    start_each(&mut cluster, [Plan::up("press").set("node.share", true).detecting(), weld]).await;
+    cluster.start(Plan::gateway("gate").detecting()).await;
+    for is_killed in [false, true] {
+        for name in ["gate", "weld"] {
+            eventually("it serves", async || {
+                cluster.http(name).get("/v2/models/add/ready").await.unwrap().status == 200
+            })
+            .await;
+        }
+        if is_killed {
+            cluster.member_mut("press").kill();
+        } else {
+            cluster.member("press").terminate();
+            cluster.member_mut("press").ended().await;
+        }
+        every_route_responds(&cluster, "gate", 503).await;
+        every_route_responds(&cluster, "weld", 503).await;
+        if is_killed {
+            run(&cluster, "weld", &["models", "rm", "add", "--all"]).await;
+            every_route_responds(&cluster, "gate", 404).await;
+        }
+        cluster.restart("press").await;
+    }
+    // Its file is still in that repository.
+    every_route_responds(&cluster, "press", 404).await;
+}
+
+#[tokio::test]
+async fn a_gateway_gets_weights_only_as_the_ca_host() {
+    let mut cluster = TestCluster::founded(&["add"], Plan::gateway("gate")).await;
+    cluster.join_all("gate", [Plan::node("press").set("node.share", true), Plan::gateway("other")]).await;
+    eventually("it serves", async || {
+        cluster.http("gate").get("/v2/models/add/ready").await.unwrap().status == 200
+    })
+    .await;
+    let settings = put(&cluster.path("laptop/model.toml"), b"[warmup]\nruns = 2");
+    let to = cluster.path("pulled").display().to_string();
+    for command in [["models", "push", &settings, "--name", "add"], ["models", "pull", "add", "--to", &to]] {
+        cluster.lineside("other", &command).await.assert_failed(1, &["on a node or on the CA host"]);
+        run(&cluster, "gate", &command).await;
+    }
+    assert_eq!(std::fs::read(cluster.path("pulled/add/2/model.onnx")).unwrap(), ADD);
+
+    let broken = put(&cluster.path("laptop/first.onnx"), &renamed(b"Add", b"Odd"));
+    cluster
+        .lineside("gate", &["models", "push", &broken])
+        .await
+        .assert_failed(1, &["does not load", "--force"]);
+    assert_eq!(cluster.http("gate").get("/v2/models/first").await.unwrap().status, 404);
+}
