@@ -466,7 +466,12 @@ impl Rollouts {
     pub(crate) fn describe(&self, listed: &mut ModelInfo) {
         let id = VersionId { name: listed.name.clone(), version: listed.version };
         if let Some(known) = self.lock().of(&id).filter(|known| !known.is_untried()) {
-            listed.engine.get_or_insert_default().rollout = Some(known.info.clone());
+            let engine = listed.engine.get_or_insert_default();
+            engine.rollout = Some(known.info.clone());
+            // Gossip's frozen hash covers the finding but not the rollout, and a promotion may change nothing else.
+            if known.info.state == RolloutState::Running {
+                engine.finding.push_str("; it runs as a canary");
+            }
         }
     }
 }

@@ -61,6 +61,23 @@ async fn a_canary_with_other_inputs_fails_no_request_and_serves_only_when_it_is_
 }
 
 #[tokio::test]
+async fn a_promotion_reaches_a_gateway_although_both_versions_stay_loaded() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    put(&cluster.models().join("add/model.toml"), b"versions = \"all\"\nrollout = \"10%\"");
+    cluster.start_all([Plan::node("press").set("node.share", false), Plan::gateway("gate")]).await;
+    serves(&cluster, "press", "add", &[1]).await;
+    put(&cluster.models().join("add/2/model.onnx"), &renamed(b"sum", b"new"));
+    let metadata = async || cluster.http("gate").get("/v2/models/add").await.unwrap().json();
+    eventually("the canary", async || {
+        cluster.http("gate").get("/v2/models/add/versions/2/ready").await.unwrap().status == 200
+    })
+    .await;
+    assert_eq!(metadata().await["outputs"][0]["name"], "sum");
+    run(&cluster, "gate", &["rollout", "promote", "add"]).await;
+    assert_eq!(metadata().await["outputs"][0]["name"], "new");
+}
+
+#[tokio::test]
 async fn a_node_that_missed_an_abort_never_returns_to_that_version() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = empty(&cluster, "weld");

@@ -31,10 +31,16 @@ pub(super) fn without_removed(roster: Arc<Roster>, desired: &DesiredState) -> Ar
     Arc::new(Roster::new(list))
 }
 
-/// Returns the roster's models, and as unavailable those that were pushed, or whose nodes have left or were revoked.
+/// Returns the roster's models, and as unavailable those that were pushed, or whose nodes have left.
 pub(super) fn known_models(roster: &Roster, desired: &DesiredState) -> Arc<[ModelInfo]> {
     let names = BTreeSet::from_iter(roster.models().iter().map(|model| &model.name));
-    let left = roster.rows().iter().flat_map(listed).map(|model| (&model.name, model.version));
+    // Revoking a node is how an operator gives up the files in its repository.
+    let left = roster
+        .rows()
+        .iter()
+        .filter(|row| row.state.parse() == Ok(Standing::Left))
+        .flat_map(listed)
+        .map(|model| (&model.name, model.version));
     let missing = left.chain(desired.models().filter_map(pushed)).filter(|(name, _)| !names.contains(name));
     let missing = BTreeSet::from_iter(missing);
     if missing.is_empty() {
