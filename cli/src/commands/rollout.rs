@@ -101,13 +101,19 @@ impl RolloutCommand {
                 Some((name, order)) => Box::pin(decide(client, list.members, (name, version), order)).await?,
                 None => list.members,
             };
-            let rollouts = ask(client, &rows, &params).await?;
+            let mut rollouts = ask(client, &rows, &params).await?;
+            // `models history` has the state of a promoted version that no longer serves.
+            rollouts.retain(|NodeRollout { rollout, .. }| {
+                format.output == Format::Json
+                    || rollout.state != RolloutState::Proved
+                    || matches!(stage(&rows, &rollout.model, rollout.version), Stage::Serving | Stage::Canary)
+            });
             match format.output {
                 Format::Json => output::json(&rollouts)?,
                 Format::Table if rollouts.is_empty() => {
                     output::note("no canary is running: `lineside models push --canary PERCENT` starts one");
                 }
-                Format::Table => output::data(table(&rollouts, &rows))?,
+                Format::Table => output::data(table(&rollouts))?,
             }
             Ok(Exit::Ok)
         })
@@ -242,7 +248,7 @@ async fn ask(
     }
 }
 
-fn table(rollouts: &[NodeRollout], rows: &[MemberRow]) -> Table {
+fn table(rollouts: &[NodeRollout]) -> Table {
     let head = ["MODEL", "VERSION", "NODE", "STATE", "GETS", "CALLS", "FAILED", "NEXT", "REASON"];
     let mut table = Table::new(head).right([5, 6]);
     for NodeRollout { name, rollout, .. } in rollouts {
@@ -255,11 +261,10 @@ fn table(rollouts: &[NodeRollout], rows: &[MemberRow]) -> Table {
         // Nobody counts any more: its reason says what there was.
         let counted =
             |count: &u64| if *state == RolloutState::Running { count.to_string() } else { String::new() };
-        let stage = match (state, stage(rows, model, *version)) {
-            (RolloutState::Running, _) => Stage::Canary,
-            (RolloutState::Back, _) => Stage::Failed,
-            (RolloutState::Proved, Stage::Serving | Stage::Canary) => Stage::Serving,
-            (RolloutState::Proved, _) => Stage::Retired,
+        let stage = match state {
+            RolloutState::Running => Stage::Canary,
+            RolloutState::Back => Stage::Failed,
+            RolloutState::Proved => Stage::Serving,
         };
         table.row([
             model.to_string(),
@@ -294,7 +299,7 @@ mod tests {
             reason: None,
         };
         let rollouts = [NodeRollout { name: "press".to_owned(), node: NodeId::from_bytes([1; 16]), rollout }];
-        let text = table(&rollouts, &[]).to_string();
+        let text = table(&rollouts).to_string();
         let cells: Vec<_> = text.lines().nth(1).unwrap().split("  ").map(str::trim).collect();
         let cells: Vec<_> = cells.into_iter().filter(|cell| !cell.is_empty()).collect();
         assert_eq!(cells, ["weld", "3 after 2", "press", "canary", "10%", "17", "1", "in 42 s", "-"]);

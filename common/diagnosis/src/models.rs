@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_wire::{ExecutionInfo, MemberRow, ModelInfo, ModelState, Standing};
+use lineside_wire::{ExecutionInfo, MemberRow, ModelInfo, ModelState, Standing, versions::explain};
 
 use super::{ClusterDiagnostic, IntendedReasons, alive, label, name_list, subject};
 
@@ -11,7 +11,7 @@ pub(super) fn unserved(model: &ModelInfo, intended: IntendedReasons) -> Option<C
     if model.state == ModelState::Ready || is_on_demand(model) {
         return None;
     }
-    let reason = model.reason.as_deref().unwrap_or(model.state.as_str());
+    let reason = model.reason.as_deref().map_or(model.state.as_str(), explain);
     let message = format!("no node serves {} version {}: {reason}", model.name, model.version);
     let diagnostic = if is_unloaded_by_operator(model, intended) {
         ClusterDiagnostic::warning(subject::UNLOADED, message)

@@ -22,6 +22,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{
     ActivityResult, EngineInfo, MembersResult, ModelInfo, NodeId, Standing, TaskInfo, TaskOutput, TaskSpec,
+    versions::explain,
 };
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -400,7 +401,7 @@ fn summarise(model: &ModelInfo) -> ModelInfo {
         name: model.name.clone(),
         version: model.version,
         state: model.state,
-        reason: model.reason.clone(),
+        reason: model.reason.as_deref().map(|reason| explain(reason).to_owned()),
         inputs: Vec::new(),
         outputs: Vec::new(),
         slots: model.slots,

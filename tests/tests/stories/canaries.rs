@@ -61,6 +61,34 @@ async fn a_canary_with_other_inputs_fails_no_request_and_serves_only_when_it_is_
 }
 
 #[tokio::test]
+async fn an_upload_inherits_nothing_from_a_canary_and_warns_of_changed_outputs() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    start_each(
+        &mut cluster,
+        [Plan::up("press").set("node.share", true).set("gateway.model_control", "open")],
+    )
+    .await;
+    serves(&cluster, "press", "add", &[1]).await;
+    let settings = put(&cluster.path("laptop/model.toml"), b"rollout = \"shadow\"");
+    run(&cluster, "press", &["models", "push", &settings, "--name", "add"]).await;
+    assert!(run(&cluster, "press", &["models"]).await.contains("CANARY"));
+    // A busy machine may load a version only after the response, so each attempt pushes another one.
+    let mut version = 2;
+    let pushed = eventually("a response with a state", async || {
+        version += 1;
+        let model = renamed(b"sum", format!("{version:03}").as_bytes());
+        let pushed = cluster.http("press").put("/v2/repository/models/add", &model).await.unwrap().json();
+        if pushed["state"].is_null() { Err(pushed.to_string()) } else { Ok(pushed) }
+    })
+    .await;
+    assert!(
+        pushed["state"] == "serving" && pushed["warnings"].to_string().contains("outputs have changed"),
+        "{pushed}"
+    );
+    serves(&cluster, "press", "add", &[version]).await;
+}
+
+#[tokio::test]
 async fn a_promotion_reaches_a_gateway_although_both_versions_stay_loaded() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     put(&cluster.models().join("add/model.toml"), b"versions = \"all\"\nrollout = \"10%\"");

@@ -123,7 +123,7 @@ pub(super) fn table(models: &[ListedModel]) -> Table {
         table.row([
             model.name.to_string(),
             model.version.to_string(),
-            model.state.as_str().to_owned(),
+            state(model).to_owned(),
             listed.serving().map(|node| node.slots).fold(0, u32::saturating_add).to_string(),
             batching(listed.engines()),
             Vec::from_iter(providers).join(","),
@@ -155,13 +155,22 @@ fn reason(model: &ModelInfo, nodes: &[NodeModel]) -> String {
     troubles.collect::<Vec<_>>().join("; ")
 }
 
+/// A version's state, which tells a canary and a failed one from the others.
+fn state(model: &ModelInfo) -> &'static str {
+    match (model.state, model.rollout_state()) {
+        (ModelState::Ready, Some(RolloutState::Running)) => "CANARY",
+        (ModelState::Unavailable, Some(RolloutState::Back)) => "FAILED",
+        (state, _) => state.as_str(),
+    }
+}
+
 /// All that is known, a paragraph for each version.
 pub(super) fn full(models: &[ListedModel]) -> String {
     let mut text = String::new();
     for ListedModel { model, nodes } in models {
         let gap = if text.is_empty() { "" } else { "\n" };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{gap}{} version {}: {}", model.name, model.version, model.state.as_str());
+        let _ = writeln!(text, "{gap}{} version {}: {}", model.name, model.version, state(model));
         line(&mut text, 1, "takes", &specs(&model.inputs));
         line(&mut text, 1, "gives", &specs(&model.outputs));
         let mut tasks: Vec<_> = model.tasks.iter().map(|task| task.as_str()).collect();

@@ -406,3 +406,27 @@ fn rejected(text: String) -> Fault {
 fn storage_fault(error: &StoreError) -> Fault {
     Fault::new(FaultCode::LimitExceeded, format!("it cannot be kept here: {error}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{ClusterId, MembersResult, SharedModels, testing};
+
+    use super::*;
+
+    #[test]
+    fn a_version_is_broken_only_if_no_other_running_member_could_load_it() {
+        let failed = testing::model("add", ModelState::Unavailable);
+        let mut weld = testing::member("weld", Vec::new());
+        let idle = [(failed.name.clone(), vec![failed.version])].into();
+        weld.shared = Some(Box::new(SharedModels { idle, ..SharedModels::default() }));
+        let broken = |state: Standing| {
+            let mut members =
+                [testing::member("press", vec![failed.clone()]), weld.clone()].map(testing::row_of).to_vec();
+            members[1].state = state.as_str().into();
+            let list =
+                MembersResult { cluster: ClusterId::from_bytes([1; 16]), answered_by: weld.node, members };
+            broken_versions(&Roster::new(list), &failed.name, true).len()
+        };
+        assert_eq!([Standing::Alive, Standing::Down].map(broken), [0, 1]);
+    }
+}
