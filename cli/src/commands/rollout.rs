@@ -154,6 +154,15 @@ async fn decide(
             format!("`lineside models {name}` says why"),
         ));
     }
+    for row in rows.iter().filter(|row| matches!(row.state.parse(), Ok(Standing::Suspect | Standing::Down))) {
+        let mut models = row.member.iter().flat_map(|member| &member.models);
+        if models.any(|own| is_it(own) && own.rollout_state() == Some(RolloutState::Running)) {
+            output::note(format_args!(
+                "warning: {} does not respond, and may run the canary until it hears of this: see `lineside status`",
+                label(&rows, row)
+            ));
+        }
+    }
     stations::confirm(client, change, None).await?;
     Ok(rows)
 }

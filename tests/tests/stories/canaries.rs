@@ -1,6 +1,7 @@
 //! A model's second version harms no client, and a model without a node is unavailable rather than unknown.
 
 use lineside_tests::{Plan, TestCluster, eventually};
+use lineside_wire::MemberRow;
 
 use super::{
     copying::{empty, serves},
@@ -108,15 +109,18 @@ async fn a_promotion_reaches_a_gateway_although_both_versions_stay_loaded() {
 #[tokio::test]
 async fn a_node_that_missed_an_abort_never_returns_to_that_version() {
     let mut cluster = TestCluster::empty(&["add"]).await;
-    let weld = empty(&cluster, "weld");
-    start_each(&mut cluster, [Plan::up("press").set("node.share", true), weld]).await;
+    let weld = empty(&cluster, "weld").detecting();
+    start_each(&mut cluster, [Plan::up("press").set("node.share", true).detecting(), weld]).await;
     serves(&cluster, "weld", "add", &[1]).await;
     put(&cluster.models().join("add/2/model.toml"), b"rollout = \"10%\"");
     put(&cluster.models().join("add/2/model.onnx"), &retrained(ADD, 2));
     serves(&cluster, "weld", "add", &[1, 2]).await;
-    cluster.member("weld").terminate();
-    cluster.member_mut("weld").ended().await;
-    run(&cluster, "press", &["rollout", "abort", "add"]).await;
+    let has_canary = |row: &MemberRow| row.member.iter().flat_map(|it| &it.models).any(|it| !it.is_stable());
+    cluster.sees("press", "weld", "runs the canary", has_canary).await;
+    cluster.member_mut("weld").kill();
+    cluster.sees("press", "weld", "is down", |row: &MemberRow| row.state == "down").await;
+    let said = run(&cluster, "press", &["rollout", "abort", "add"]).await;
+    assert!(said.contains("warning: weld does not respond"), "{said}");
     run(&cluster, "press", &["models", "push", &put(&cluster.path("laptop/add.onnx"), &retrained(ADD, 3))])
         .await;
     cluster.restart("weld").await;

@@ -13,6 +13,8 @@ use toml::de::DeTable;
 /// The settings of a version by their paths in a manifest. The first that is there counts.
 const SETTINGS: [&str; 4] = ["version/model.toml", "version/config.pbtxt", "model.toml", "config.pbtxt"];
 
+const LISTED_VERSIONS: &str = "a model whose `versions` lists numbers has no canaries";
+
 /// Checks that nodes would run `version` as a canary beside the `serving` one, rather than switch at once.
 pub(super) fn check(serving: Option<&ModelInfo>, version: Option<ModelVersion>) -> Result<(), String> {
     let serving = serving.filter(|model| model.state == ModelState::Ready);
@@ -21,7 +23,7 @@ pub(super) fn check(serving: Option<&ModelInfo>, version: Option<ModelVersion>) 
     if engine.text.is_some() || engine.stateful {
         Err("language models and stateful models have no canaries".to_owned())
     } else if matches!(engine.versions, Some(VersionPolicy::Specific(_))) {
-        Err("a model whose `versions` lists numbers has no canaries".to_owned())
+        Err(LISTED_VERSIONS.to_owned())
     } else if version.is_some_and(|version| version <= serving.version) {
         Err(format!("a canary needs a version above {}, which serves", serving.version))
     } else {
@@ -56,16 +58,26 @@ pub(super) fn apply(
     Ok(())
 }
 
-fn rewritten(settings: &str, percent: u8) -> Result<String, toml::de::Error> {
+fn rewritten(settings: &str, percent: u8) -> Result<String, String> {
     // A pulled version has the lines of its own push.
     let settings = without_canary(settings).unwrap_or_else(|| settings.to_owned());
-    let own = DeTable::parse(&settings)?.get_ref().get("rollout").map(toml::Spanned::span);
+    let table = DeTable::parse(&settings).map_err(|error| error.to_string())?.into_inner();
+    if table.get("versions").is_some_and(|versions| versions.get_ref().is_array()) {
+        return Err(LISTED_VERSIONS.to_owned());
+    }
+    let own = table.get("rollout").map(toml::Spanned::span);
     Ok(with_canary(&settings, own.unwrap_or_default(), percent))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_that_would_switch_at_once_are_rejected() {
+        assert_eq!(rewritten("versions = [6]", 10).unwrap_err(), LISTED_VERSIONS);
+        assert!(rewritten("versions = 'all'", 10).is_ok());
+    }
 
     #[test]
     fn only_the_rollout_changes_and_the_next_version_inherits_the_original() {
