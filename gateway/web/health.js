@@ -182,6 +182,9 @@ export function heading(diagnostic, t) {
   if (model && about === "loading") return `${model}: ${t.loading}`;
   if (about === "upstreams" || about === "budgets") return t.upstreamTrouble;
   if (about === "missing_records") return t.recordsMissing;
+  if (member && about === "disk") return t.diskLow(member);
+  if (member && about === "retention") return t.retentionCut(member);
+  if (about === "api_keys") return t.keyExpiry;
   if (about === "brokers") return t.brokerTrouble;
   if (about === "webhooks") return t.webhookTrouble;
   const name = model ?? member;
