@@ -317,6 +317,7 @@ fn listing(list: &StationList, problems: &[String]) -> String {
         "MISSED",
         "LAST",
         "P99/DEADLINE",
+        "COUNTS SINCE",
     ];
     let mut table = Table::new(head).right([5, 6, 7, 8]);
     for station in list.stations.iter().cloned().map(Value::Object) {
@@ -363,6 +364,7 @@ fn listing(list: &StationList, problems: &[String]) -> String {
             missed,
             cell(&station["last"]["result"]),
             headroom,
+            station["counts_since_ms"].as_u64().map_or_else(|| "-".to_owned(), |ms| output::utc(ms / 1000)),
         ]);
     }
     let text = if list.stations.is_empty() {
@@ -464,6 +466,13 @@ mod tests {
         let station = json!({"name": "press", "p99_ms": 131.7, "deadline_ms": 500});
         let list = serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap();
         assert!(listing(&list, &[]).contains(" 132/500 ms"));
+    }
+
+    #[test]
+    fn the_counts_are_listed_with_their_start() {
+        let station = json!({"name": "press", "counts_since_ms": 1_000_000_000_000_u64});
+        let list = serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap();
+        assert!(listing(&list, &[]).contains(" 2001-09-09 01:46 UTC"));
     }
 
     #[test]

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 27] = [
+const PUBLIC_FIELDS: [&str; 28] = [
     "name",
     "member",
     "model",
@@ -42,6 +42,7 @@ const PUBLIC_FIELDS: [&str; 27] = [
     "p99_parts",
     "state",
     "counts",
+    "counts_since_ms",
     "last",
     "problems",
     "warnings",

@@ -45,6 +45,7 @@ pub fn station_schemas() -> Value {
                 "p99_parts": of("integer", "How many parts that is of."),
                 "state": of("string", "idle, acquiring, inferring or stopped."),
                 "counts": of("object", "Since its start: triggers, ok, nok, errors and missed."),
+                "counts_since_ms": of("integer", "That start, in milliseconds since 1970. With a standby, the earlier of the two."),
                 "last": or_null("object", "The last result, without its prediction."),
                 "camera": of("object", "The camera's health, for callers that may see the cluster."),
                 "plc": or_null("object", "The connection to the PLC, for callers that may see the cluster."),

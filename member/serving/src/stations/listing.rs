@@ -64,6 +64,7 @@ impl Directory {
             let last = status.last.as_ref().and_then(|last| config.recipe(last.recipe));
             let recipe = last.or_else(|| config.all_recipes().into_values().next()).unwrap_or_default();
             let mut fields = json!(status);
+            fields["counts_since_ms"] = station.tally.since_ms.into();
             fields["image_limits"] = json!(problems::image_limits(&recipe, roster.models()));
             fields["image_report"] = json!(station.handle.last_image_report());
             if let Some(pair) = self.pairs().get(&status.name) {

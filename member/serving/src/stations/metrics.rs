@@ -10,8 +10,10 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use lineside_gateway::time::unix_ms;
 use lineside_records_quality::StationQuality;
 use lineside_station::{ErrorCode, Inspection, Observer, StationConfig, Status};
+use lineside_wire::wall_clock;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
@@ -39,6 +41,8 @@ const MACHINE_ERRORS: [ErrorCode; 8] = [
 /// What a station's own counts lack.
 #[derive(Debug)]
 pub(crate) struct Tally {
+    /// When the station started, and so began to count.
+    pub(super) since_ms: u64,
     /// Every reason from the start, so that the first error shows as an increase.
     errors: BTreeMap<&'static str, AtomicU64>,
     /// Since the last verdict, of [`MACHINE_ERRORS`].
@@ -51,6 +55,7 @@ impl Tally {
     pub(super) fn new(quality: StationQuality) -> Self {
         let errors = ErrorCode::ALL.iter().map(|code| (code.name(), AtomicU64::new(0))).collect();
         Self {
+            since_ms: unix_ms(wall_clock()),
             errors,
             errors_in_a_row: AtomicU64::new(0),
             durations: Histogram::new(BUCKETS),

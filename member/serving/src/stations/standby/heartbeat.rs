@@ -1,4 +1,4 @@
-//! What the members of a pair tell each other. A member of 0.5.0 sends none of the fields that have a default.
+//! What the members of a pair tell each other. A member of an earlier release may lack the fields that have a default.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,8 @@ pub(crate) struct Condition {
     pub(super) deselection: Option<String>,
     /// Triggers, OK, NOK, errors and missed triggers.
     pub(super) counts: [u64; 5],
+    #[serde(default)]
+    pub(super) counts_since_ms: Option<u64>,
     pub(super) time_ms: u64,
     #[serde(default)]
     pub(super) revision: Revision,

@@ -208,6 +208,7 @@ impl Directory {
             problem: problem.or_else(|| of_models.clone()).map(shorten),
             deselection: cause.filter(|_| is_selected_by_plc).map(shorten),
             counts: counts(status.counts),
+            counts_since_ms: Some(tally.since_ms),
             time_ms: unix_ms(wall_clock()),
             revision,
             errors_in_a_row: tally.errors_in_a_row(),

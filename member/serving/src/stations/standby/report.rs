@@ -83,6 +83,7 @@ impl Pair {
     pub(crate) fn describe(&self, fields: &mut Value) {
         let (Takeover { own, names: [_, other], .. }, reason) = (&self.takeover, self.obstacle());
         fields["active"] = own.is_active.into();
+        fields["counts_since_ms"] = self.takeover.counts_since_ms().into();
         fields["term"] = own.term.into();
         fields["standby"] = json!({"member": other, "ready": reason.is_none(), "reason": reason});
         fields["outdated"] = (own.is_outdated() || self.is_behind && !own.is_active).into();

@@ -232,6 +232,12 @@ impl Takeover {
         std::array::from_fn(|at| own[at].saturating_add(other[at]))
     }
 
+    /// The earlier of the times from which the two count.
+    pub(super) fn counts_since_ms(&self) -> Option<u64> {
+        let other = self.peer.as_ref().and_then(|(_, beat)| beat.condition.counts_since_ms);
+        self.own.condition.counts_since_ms.into_iter().chain(other).min()
+    }
+
     /// Whether either member is active, or was a moment ago.
     pub(super) fn is_served(&self) -> bool {
         self.stepped < self.served + GRACE
