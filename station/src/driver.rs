@@ -199,7 +199,7 @@ impl Driver {
             }
             Request::Delivered(deadline) => {
                 if let Some((_, inspection)) = self.undelivered.take_if(|(own, _)| *own == deadline) {
-                    self.observer.observe(&inspection);
+                    self.report(&inspection);
                 }
             }
             Request::Tick => self.apply(Input::Trigger),
@@ -337,7 +337,9 @@ impl Driver {
                 self.cadence.trigger(self.camera.health().frames, now);
                 progress.looks_per_part = self.cadence.is_per_part();
             }
-            (progress.state, progress.counts) = (self.machine.state(), signals.counts);
+            progress.state = self.machine.state();
+            (progress.counts.triggers, progress.counts.missed) =
+                (signals.counts.triggers, signals.counts.missed);
             progress.stands_by = !self.machine.is_active();
             for (inspection, _) in &finished {
                 // Other errors end early, or wait for a camera that is down.
@@ -376,21 +378,41 @@ impl Driver {
 
     /// Responds to the caller, and reports the inspection as its caller or PLC has got it.
     fn deliver(&mut self, inspection: Arc<Inspection>, caller: Option<Caller>, signals: &StationSignals) {
-        let gave_up = match caller {
-            Some(caller) => caller.send(Ok(Arc::clone(&inspection))).is_err().then_some(CALLER_GAVE_UP),
+        let gave_up = match &caller {
+            Some(caller) => caller.is_closed().then_some(CALLER_GAVE_UP),
             None => (self.given_up == Some(inspection.number)).then_some(PLC_GAVE_UP),
         };
         // The PLC of two servers may have moved to the other one.
         let is_delivered_later = matches!(self.config.trigger, TriggerConfig::PlcClient(_))
             || self.side.is_some() && self.config.has_plc();
         match signals.deadline.filter(|_| is_delivered_later) {
-            _ if inspection.error.is_some() => self.observer.observe(&inspection),
-            _ if gave_up.is_some() => {
-                self.observer.observe(&withdrawn(&inspection, ErrorCode::Deadline, gave_up));
-            }
-            Some(deadline) => self.undelivered = Some((deadline, inspection)),
-            None => self.observer.observe(&inspection),
+            _ if inspection.error.is_some() => self.report(&inspection),
+            _ if gave_up.is_some() => self.report(&withdrawn(&inspection, ErrorCode::Deadline, gave_up)),
+            Some(deadline) => self.undelivered = Some((deadline, Arc::clone(&inspection))),
+            None => self.report(&inspection),
         }
+        // Last, so that the caller finds its part counted.
+        if let Some(caller) = caller {
+            _ = caller.send(Ok(inspection));
+        }
+    }
+
+    /// Counts a part's final result, and tells the observer. The machine's counts, which the PLC gets with a verdict, come
+    /// too early to know whether that arrives.
+    fn report(&self, inspection: &Inspection) {
+        self.progress.send_modify(|Progress { counts, last, .. }| {
+            match inspection.result {
+                Outcome::Ok => counts.ok += 1,
+                Outcome::Nok => counts.nok += 1,
+                Outcome::Error(_) => counts.errors += 1,
+            }
+            let is_withdrawn =
+                |last: &&mut Inspection| last.number == inspection.number && last.result != inspection.result;
+            if let Some(last) = last.as_mut().filter(is_withdrawn) {
+                *last = inspection.summary();
+            }
+        });
+        self.observer.observe(inspection);
     }
 
     /// Reports an undelivered verdict as an error once the `signals` no longer hold it.
@@ -404,7 +426,7 @@ impl Driver {
             None if !self.machine.is_active() => (ErrorCode::Switched, None),
             Some(_) | None => (ErrorCode::Deadline, Some(PLC_GAVE_UP)),
         };
-        self.observer.observe(&withdrawn(inspection, code, message));
+        self.report(&withdrawn(inspection, code, message));
         self.undelivered = None;
     }
 

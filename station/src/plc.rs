@@ -3,6 +3,7 @@
 mod client;
 mod ethernet_ip;
 mod guard;
+mod latency;
 mod modbus;
 mod protocol;
 mod s7;

@@ -57,7 +57,7 @@ pub struct Status {
     pub p99_parts: usize,
     /// `idle`, `acquiring`, `inferring` or `stopped`.
     pub state: &'static str,
-    /// Counts since its start.
+    /// Counts since its start. A verdict counts once its PLC or caller has it, and as an error if that never gets it.
     #[serde(serialize_with = "counts")]
     pub counts: Counts,
     /// The last inspection, without its prediction and image.
@@ -119,6 +119,9 @@ pub struct PlcStatus {
     pub last_request: Option<Instant>,
     #[serde(skip)]
     pub(crate) rejection: Option<Rejection>,
+    /// The time per request that a standby allows, while the PLC takes longer.
+    #[serde(skip)]
+    pub(crate) slower_than: Option<Duration>,
 }
 
 /// A request of the PLC that the server has rejected.
@@ -312,7 +315,13 @@ impl PlcStatus {
         let address = &self.address;
         match (&self.error, self.last_rejected) {
             (Some(error), _) => Some(error.clone()),
-            _ if self.connected => None,
+            _ if self.connected => self.slower_than.map(|limit| {
+                format!(
+                    "the PLC at {address} is too slow for a station with a standby: a request must take less than {} ms. \
+                     Give the PLC more time for communication or fewer clients, or remove `standby`",
+                    limit.as_millis()
+                )
+            }),
             (None, Some(peer)) => {
                 Some(format!("no PLC is connected at {address}; {peer} tried, but is not in `trigger.allow`"))
             }

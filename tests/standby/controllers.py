@@ -4,6 +4,7 @@ import contextlib
 import socketserver
 import struct
 import threading
+import time
 
 from harness.lan import VIRTUAL_IP
 from links import STATION_WORDS, logix_response
@@ -19,6 +20,8 @@ class Logix(socketserver.ThreadingTCPServer):
     """
 
     daemon_threads = True
+    # How long each request of a member takes.
+    delay_s = 0.0
 
     def __init__(self, _home, host):
         super().__init__((host, 0), socketserver.BaseRequestHandler)
@@ -35,9 +38,11 @@ class Logix(socketserver.ThreadingTCPServer):
                 request.sendall(logix_response(request, self.fetch, self.store))
 
     def fetch(self, first, count, order):
+        time.sleep(self.delay_s)
         return struct.pack(f"{order}{count}H", *self.words[first : first + count])
 
     def store(self, first, data, order):
+        time.sleep(self.delay_s)
         self.write(first, *struct.unpack(f"{order}{len(data) // 2}H", data))
 
     def read(self):

@@ -18,5 +18,5 @@ mod tests;
 
 pub use machine::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Mode, Output, State, Timing};
 pub use outcome::{ErrorCode, Finding, Outcome};
-pub use role::{Condition, Fitness, Offer};
+pub use role::{Condition, Fitness, Offer, SELECTION_LASTS};
 pub use signals::{PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals};

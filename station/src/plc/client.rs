@@ -7,11 +7,12 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
-use lineside_station_machine::{Input, Outcome, PlcSignals, StationSignals};
+use lineside_station_machine::{Input, Outcome, PlcSignals, SELECTION_LASTS, StationSignals};
 
 use super::{
     Link, PeerBlock, ethernet_ip,
     guard::{Finding, Guard, QUIET},
+    latency::Latency,
     modbus,
     protocol::{PlcError, Words},
     s7,
@@ -41,6 +42,7 @@ const MODBUS_HINT: &str = ". Check `trigger.unit` too. If another station or cli
 #[derive(Default)]
 struct History {
     guard: Guard,
+    latency: Latency,
     read_back_failures: u8,
     probes: u8,
 }
@@ -120,9 +122,10 @@ async fn exchange<W: Words>(
     words: W,
     config: &PlcClientConfig,
     link: &mut Link,
-    History { guard, read_back_failures, probes }: &mut History,
+    History { guard, latency, read_back_failures, probes }: &mut History,
 ) -> Result<(), PlcError> {
-    let mut plc = Plc { words, config, map: link.config().register_map(), read_back: ReadBack::Never };
+    let mut plc =
+        Plc { words, config, latency, map: link.config().register_map(), read_back: ReadBack::Never };
     plc.read_back = plc.choose_read_back(read_back_failures).await?;
     guard.reconnect();
     let mut polls = interval(config.poll);
@@ -140,7 +143,10 @@ async fn exchange<W: Words>(
         }
         trigger = read.trigger;
         // After a pause of this process, the response may be older than a switch.
-        read.selected = read.selected.filter(|_| started.elapsed() < QUIET);
+        if read.selected.take_if(|_| QUIET <= started.elapsed()).is_some() {
+            plc.latency.note_slow(Instant::now().into_std());
+        }
+        plc.show_latency(link);
         // The triggers in another station's block are not this one's parts.
         let is_running = if finding.may_write() {
             link.apply_signals(read, settings).await.is_some()
@@ -239,6 +245,7 @@ async fn within<T>(
 struct Plc<'a, W> {
     words: W,
     config: &'a PlcClientConfig,
+    latency: &'a mut Latency,
     map: RegisterMap,
     read_back: ReadBack,
 }
@@ -276,6 +283,27 @@ impl<W: Words> Plc<'_, W> {
         Ok(ReadBack::Never)
     }
 
+    /// The time per request at which a member loses its selection, by the most requests between two reads of it.
+    fn request_time_max(&self) -> Duration {
+        let requests = match self.read_back {
+            // A result's three writes, and a trigger's two reads.
+            _ if !W::IS_ATOMIC => 5,
+            ReadBack::Separate => 3,
+            ReadBack::Never | ReadBack::WithPoll => 2,
+        };
+        SELECTION_LASTS / requests
+    }
+
+    fn note_request(&mut self, started: Instant) {
+        self.latency.add(started.elapsed(), self.request_time_max(), Instant::now().into_std());
+    }
+
+    fn show_latency(&self, link: &Link) {
+        let is_too_slow = self.map.has_standby && self.latency.is_too_slow(Instant::now().into_std());
+        let limit = is_too_slow.then(|| self.request_time_max());
+        link.status.send_if_modified(|status| std::mem::replace(&mut status.slower_than, limit) != limit);
+    }
+
     fn poll_length(&self) -> u16 {
         // A write past the end may be applied in part, so a read proves first that the whole map exists.
         let is_whole = !W::IS_ATOMIC || self.read_back == ReadBack::WithPoll;
@@ -284,8 +312,9 @@ impl<W: Words> Plc<'_, W> {
 
     /// The PLC's signals, and the station's words if they come with them.
     async fn read(&mut self) -> Result<(PlcSignals, Option<StationWords>), PlcError> {
-        let count = self.poll_length();
+        let (count, started) = (self.poll_length(), Instant::now());
         let words = within(self.config.timeout, self.words.read(self.config.base, count)).await?;
+        self.note_request(started);
         let own = words.get(usize::from(READY)..).filter(|_| self.read_back == ReadBack::WithPoll);
         Ok((self.map.decode(&words), own.and_then(|own| own.first_chunk().copied())))
     }
@@ -344,7 +373,9 @@ impl<W: Words> Plc<'_, W> {
                     }
                     continue 'signals;
                 }
+                let started = Instant::now();
                 within(self.config.timeout, self.words.write(self.config.base + offset, &values)).await?;
+                self.note_request(started);
             }
             if let Some(deadline) = verdict_due {
                 drop(link.requests.send(driver::Request::Delivered(deadline)).await);

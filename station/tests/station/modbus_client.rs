@@ -73,7 +73,13 @@ fn check(test: &TestStation) -> Option<&'static str> {
 /// Has the model pass the part, and waits until the station has the verdict.
 async fn pass(test: &mut TestStation) {
     test.inference().await.respond(PASS);
-    test.until(|status| status.counts.ok == 1).await;
+    test.until(|status| status.last.is_some()).await;
+}
+
+/// The counts of OK and of errors, and the last result.
+fn counted(test: &TestStation) -> (u64, u64, Outcome) {
+    let status = test.handle.status();
+    (status.counts.ok, status.counts.errors, status.last.unwrap().result)
 }
 
 impl Plc {
@@ -165,6 +171,7 @@ async fn station_runs_the_handshake_and_leaves_no_ok_behind() {
     test.inference().await.respond(PASS);
     plc.until([0, 0, 1, 7, 0]).await;
     assert_eq!(test.observed().await.result, Outcome::Ok);
+    assert_eq!(counted(&test), (1, 0, Outcome::Ok));
     plc.own = [0, 1, 7];
     plc.until([0; 5]).await;
     plc.own = [0, 0, 7];
@@ -186,6 +193,7 @@ async fn verdict_is_not_delivered_after_a_reconnection() {
     plc.until([0, 0, 3, 7, 13]).await;
     assert!(!plc.ever_saw_ok());
     assert_eq!(test.observed().await.result, Outcome::Error(ErrorCode::PlcLost));
+    assert_eq!(counted(&test), (0, 1, Outcome::Error(ErrorCode::PlcLost)));
 }
 
 #[tokio::test]
@@ -202,6 +210,7 @@ async fn verdict_is_not_sent_after_its_deadline() {
     assert!(!plc.ever_saw_ok());
     let observed = test.observed().await;
     assert_eq!((observed.result, observed.prediction), (Outcome::Error(ErrorCode::Deadline), None));
+    assert_eq!(counted(&test), (0, 1, Outcome::Error(ErrorCode::Deadline)));
 }
 
 #[tokio::test]
