@@ -161,6 +161,35 @@ def test_a_changed_password_is_used_at_once_and_a_deleted_one_is_not_called_stor
     line.wait_until(lambda: not line.station("typo"))
 
 
+def test_a_new_password_gets_a_file_of_its_own_and_outlasts_an_undo_and_a_restore(engineer, line, belt, web):
+    def files():
+        return {file.name: file.read_text() for file in (belt.data_dir / "secrets").glob("camera-renewed-*")}
+
+    def runs_with(deadline_ms):
+        line.wait_until(lambda: line.station("renewed").get("deadline_ms") == deadline_ms)
+        assert line.inspect("renewed") == Part(0).verdict
+
+    settings = table("renewed", web.url("snapshot", "renewed"), camera_user=USER)
+    engineer.apply(settings, password="expired")
+    [old] = files()
+    engineer.apply(settings | {"deadline": "11s"}, password=PASSWORD)
+    assert old not in files() and list(files().values()) == [PASSWORD]
+    runs_with(11_000)
+    line.command("config", "undo")
+    runs_with(10_000)
+    engineer.apply(settings, password=PASSWORD)
+    line.command("stations", "restore", "renewed")
+    runs_with(11_000)
+
+    # Another user's password is of no use to the earlier revisions.
+    engineer.apply(settings | {"camera_user": "other"}, password="another")
+    assert "was deleted" in line.run("stations", "restore", "renewed").stderr
+    revisions = engineer.call("stations.history", station="renewed")["revisions"]
+    assert [[lack["code"] for lack in one["lacks"]] for one in revisions[:2]] == [[], ["password"]]
+    engineer.call("stations.remove", station="renewed", revision=engineer.call("stations.settings", station="renewed")["revision"])
+    assert not files()
+
+
 def test_a_camera_s_own_certificate_is_trusted_once_it_is_given(engineer, line, tmp_path):
     tls, (own, key) = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate(tmp_path)
     tls.load_cert_chain(own, key)

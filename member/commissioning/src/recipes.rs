@@ -3,7 +3,7 @@
 //! A taught model is applied in steps, and after each the line is wholly on the old recipe or wholly on the new one:
 //!
 //! ```text
-//! pin what serves ─► the station runs with the pins ─► push the version ─► it serves ─► push the draft
+//! check the draft ─► pin what serves ─► the station runs with the pins ─► push the version ─► it serves ─► push the draft
 //! ```
 
 use std::{collections::BTreeMap, time::Duration};
@@ -25,7 +25,7 @@ use lineside_node::Sha256;
 use lineside_station::{Recipe, StationConfig};
 use lineside_teach::THRESHOLD;
 use lineside_teach_engine::replay::{Pair, Replay};
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Executed, Fault, FaultCode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -137,7 +137,7 @@ impl Commissioner {
         }))
     }
 
-    pub(super) async fn apply(&self, mut change: StationChange, engineer: &Engineer) -> Result<Value, Fault> {
+    pub(super) async fn apply(&self, change: StationChange, engineer: &Engineer) -> Result<Value, Fault> {
         let Examined { checked, plan, pairs, blockers } = Box::pin(self.examine(&change, engineer)).await?;
         let (name, unchanged) =
             (&checked.draft.config.name, |why: &str| rejected(format!("nothing was changed: {why}")));
@@ -160,27 +160,71 @@ impl Commissioner {
                 None => {}
             }
         }
-        let (roster, mut line) =
+        if plan.taught.is_empty() {
+            Box::pin(self.stations.apply(change, engineer)).await
+        } else {
+            Box::pin(self.apply_taught(change, &checked, &plan, engineer)).await
+        }
+    }
+
+    async fn apply_taught(
+        &self,
+        mut change: StationChange,
+        checked: &Checked,
+        plan: &Plan,
+        engineer: &Engineer,
+    ) -> Result<Value, Fault> {
+        let ca = self.stations.authority(engineer).await?;
+        // What the last step would be rejected for must show before the first.
+        Box::pin(self.stations.push_draft(ca, checked, engineer, true)).await?;
+        let (roster, before) =
             (self.directory.cluster_state.roster(), checked.previous.clone().unwrap_or_default());
+        let mut line = before.clone();
         plan.pin_followers(&mut change.settings, roster.models());
-        if plan.pin_followers(&mut line, roster.models()) {
-            let (ca, text) =
-                (self.stations.authority(engineer).await?, draft::write(&line).map_err(rejected)?);
-            change.revision = Box::pin(self.stations.push(ca, &text, engineer)).await?.0;
+        let is_pinned = plan.pin_followers(&mut line, roster.models());
+        if is_pinned {
+            let text = draft::write(&line).map_err(rejected)?;
+            change.revision = Box::pin(self.stations.push(ca, &text, engineer, false)).await?.0;
         }
-        if !plan.taught.is_empty() {
-            self.wait_for_pins(name, &plan, &recipes::of_table(&line)).await?;
+        let mut may_have_version = false;
+        let steps = async {
+            self.wait_for_pins(&checked.draft.config.name, plan, &recipes::of_table(&line)).await?;
+            for (number, taught) in &plan.taught {
+                let pushed = Box::pin(self.teaching.push(taught, THRESHOLD.into(), engineer)).await;
+                let is_rejected =
+                    |fault: &Fault| fault.executed == Executed::No && fault.code != FaultCode::Unreachable;
+                may_have_version |= !pushed.as_ref().is_err_and(is_rejected);
+                let pushed = pushed?;
+                let version = pushed
+                    .version
+                    .parse::<u64>()
+                    .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
+                self.wait_until_served(&Recipe { version: Some(version), ..Recipe::of(&pushed.name) })
+                    .await?;
+                recipes::pin(&mut change.settings, *number, version);
+            }
+            Box::pin(self.stations.apply(change, engineer)).await
+        };
+        let mut fault = match Box::pin(steps).await {
+            Ok(applied) => return Ok(applied),
+            // The draft is stored, and only its confirmation is missing.
+            Err(fault) if fault.executed == Executed::Yes && fault.code == FaultCode::InvalidRequest => {
+                return Err(fault);
+            }
+            Err(fault) => fault,
+        };
+        // Without the pins, a new version would reach the line without the rest of its draft.
+        if may_have_version {
+            fault.message.push_str(
+                "; only the taught version may stay in the cluster, and a pin of the one before it",
+            );
+        } else if is_pinned {
+            let text = draft::write(&before).map_err(rejected)?;
+            if Box::pin(self.stations.push(ca, &text, engineer, false)).await.is_err() {
+                fault.message.push_str("; the station stays pinned to the versions that it runs");
+            }
         }
-        for (number, taught) in &plan.taught {
-            let pushed = Box::pin(self.teaching.push(taught, THRESHOLD.into(), engineer)).await?;
-            let version = pushed
-                .version
-                .parse::<u64>()
-                .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
-            self.wait_until_served(&Recipe { version: Some(version), ..Recipe::of(&pushed.name) }).await?;
-            recipes::pin(&mut change.settings, *number, version);
-        }
-        Box::pin(self.stations.apply(change, engineer)).await
+        Err(fault)
     }
 
     pub(super) async fn history(&self, name: &str, engineer: &Engineer) -> Result<Value, Fault> {
@@ -404,10 +448,11 @@ fn times_ms(draft: &StationConfig, plan: &Plan, replays: &[Replay], row: Option<
 fn lost_secrets(keys: &Keys, current: &Keys) -> Vec<Blocker> {
     let is_kept = keys.get("camera") == current.get("camera")
         && draft::members(keys).all(|member| draft::members(current).any(|now| now == member));
+    let has_other_user = keys.get("camera_user") != current.get("camera_user");
     let files = draft::files(keys).into_iter().zip(draft::files(current));
-    let lost = files
-        .zip(["password", "certificate"])
-        .filter(|((then, now), _)| then.is_some() && !(is_kept && now.is_some()));
+    let lost = files.zip(["password", "certificate"]).filter(|((then, now), _)| {
+        then.is_some() && (!is_kept || now.is_none() || has_other_user && then != now)
+    });
     lost.map(|(_, code)| Blocker {
         code,
         recipe: None,

@@ -34,7 +34,7 @@ use lineside_member_serving::{
 };
 use lineside_mesh::{CallFailure, Destination, Outbound};
 use lineside_station::{Recipe, StationConfig};
-use lineside_wire::{Fault, FaultCode, MemberRow, SettingsRevision, SettingsStep, decode_part};
+use lineside_wire::{Fault, FaultCode, MemberRow, SettingsRevision, SettingsStep, decode_part, wall_clock};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -117,33 +117,11 @@ impl Stations {
 
     pub(super) async fn apply(&self, change: StationChange, engineer: &Engineer) -> Result<Value, Fault> {
         let ca = self.authority(engineer).await?;
-        let Checked { draft, secrets, previous } = self.validate(change).await?;
-        let before = previous.unwrap_or_default();
-        let new = Vec::from_iter(
-            draft.files.iter().zip(secrets).filter_map(|(file, secret)| Some((file.clone()?, Some(secret?)))),
-        );
-        let members = Vec::from_iter(draft.config.members());
+        let checked = self.validate(change).await?;
         let listed = self.directory.list(Instant::now() + LIST_TIMEOUT).await;
-        let pushed = async {
-            // First, so that the station finds its password when it starts.
-            if !new.is_empty() {
-                for member in &members {
-                    self.order(ca, member, Order::Store(new.clone())).await?;
-                }
-            }
-            self.push(ca, &draft.text, engineer).await
-        };
-        let (revision, mut warnings) = match pushed.await {
-            Ok(pushed) => pushed,
-            Err(fault) => {
-                for member in &members {
-                    let mut added = Vec::from_iter(new.iter().map(|(file, _)| file.clone()));
-                    added.retain(|file| !files_at(&before, member).contains(file));
-                    self.delete(ca, member, added).await;
-                }
-                return Err(fault);
-            }
-        };
+        let (revision, mut warnings) = Box::pin(self.push_draft(ca, &checked, engineer, false)).await?;
+        let Checked { draft, previous, .. } = checked;
+        let (before, members) = (previous.unwrap_or_default(), Vec::from_iter(draft.config.members()));
         for member in Vec::from_iter(draft::members(&before)) {
             let mut unused = own_files(&before);
             unused.retain(|file| !members.contains(&member) || !draft.files.contains(&Some(file.clone())));
@@ -152,6 +130,33 @@ impl Stations {
         self.confirm(&draft.config.name, &draft.text, revision.as_deref(), listed).await?;
         warnings.extend(self.warnings(&draft.config));
         Ok(json!({"toml": draft.text, "revision": revision, "warnings": warnings}))
+    }
+
+    /// Pushes a draft with its new secrets. If that fails or it `only_checks`, nothing stays.
+    pub(super) async fn push_draft(
+        &self,
+        ca: &CaHandle,
+        Checked { draft, secrets, .. }: &Checked,
+        engineer: &Engineer,
+        only_checks: bool,
+    ) -> Result<(Option<String>, Vec<String>), Fault> {
+        let files = draft.files.iter().zip(secrets.clone());
+        let new = Vec::from_iter(files.filter_map(|(file, secret)| Some((file.clone()?, Some(secret?)))));
+        let members = Vec::from_iter(draft.config.members().filter(|_| !new.is_empty()));
+        let pushed = async {
+            // First, so that the station finds its password when it starts. No running one uses these names.
+            for member in &members {
+                self.order(ca, member, Order::Store(new.clone())).await?;
+            }
+            self.push(ca, &draft.text, engineer, only_checks).await
+        }
+        .await;
+        if pushed.is_err() || only_checks {
+            for member in &members {
+                self.delete(ca, member, Vec::from_iter(new.iter().map(|(file, _)| file.clone()))).await;
+            }
+        }
+        pushed
     }
 
     pub(super) async fn remove(
@@ -163,7 +168,7 @@ impl Stations {
         let keys = self.current(&station, Some(&revision)).await?.unwrap_or_default();
         let text = draft::removal(&station);
         let listed = self.directory.list(Instant::now() + LIST_TIMEOUT).await;
-        let (revision, mut warnings) = self.push(ca, &text, engineer).await?;
+        let (revision, mut warnings) = self.push(ca, &text, engineer, false).await?;
         for member in Vec::from_iter(draft::members(&keys)) {
             warnings.extend(self.delete(ca, member, own_files(&keys)).await);
         }
@@ -267,8 +272,10 @@ impl Stations {
             Some(Secret(text)) if text.is_empty() => FileChange::Remove,
             Some(_) => FileChange::Replace,
         });
+        // To the nanosecond, so that two calls at once do not share a file either.
+        let (own, nonce) = (self.directory.config(), format!("{:?}", wall_clock()));
         let draft =
-            Draft::new(settings, previous.as_ref(), changes, &self.directory.config()).map_err(rejected)?;
+            Draft::with_nonce(settings, previous.as_ref(), changes, &own, &nonce).map_err(rejected)?;
         Ok(Checked {
             draft,
             secrets: secrets.map(|secret| secret.filter(|text| !text.0.is_empty())),
@@ -315,6 +322,7 @@ impl Stations {
         ca: &CaHandle,
         text: &str,
         engineer: &Engineer,
+        only_checks: bool,
     ) -> Result<(Option<String>, Vec<String>), Fault> {
         let client = self.connect(ca).await?;
         let unchanged = |why: String| rejected(format!("nothing was changed: {why}"));
@@ -328,6 +336,9 @@ impl Stations {
             if !mistakes.is_empty() {
                 return Err(unchanged(format!("{}: {}", row.name, mistakes.join("; "))));
             }
+        }
+        if only_checks {
+            return Ok((None, Vec::new()));
         }
         push.sort(&mut members);
         let work = async {
@@ -402,11 +413,6 @@ fn alive(rows: &[MemberRow]) -> impl Iterator<Item = &MemberRow> {
 
 fn name_of(keys: &Keys) -> &str {
     keys.get("name").and_then(Value::as_str).unwrap_or_default()
-}
-
-/// The files that a pushed table has put on a member.
-fn files_at(keys: &Keys, member: &str) -> Vec<String> {
-    if draft::members(keys).any(|it| it == member) { own_files(keys) } else { Vec::new() }
 }
 
 /// A file that an administrator has put there is never deleted.

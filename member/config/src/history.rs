@@ -6,6 +6,7 @@ use lineside_wire::SettingsRevision;
 use toml::{Table, Value};
 
 use super::{
+    draft,
     merge::{REPLACES_ALL, entries, id_key, merge},
     revisions::compact,
     tables::{REMOVE, SECTIONS},
@@ -35,6 +36,23 @@ pub fn in_effect(revisions: &[SettingsRevision]) -> Vec<SettingsRevision> {
 /// # Errors
 /// Members had different values, which one push cannot restore.
 pub fn undo(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<String, String> {
+    let mut text = restored(last, before)?;
+    // A camera's secret that `last` has replaced is deleted, so the new one stays.
+    for name in entries(&last.text).keys().filter_map(|key| key.strip_prefix("stations.")) {
+        let table = |revisions| draft::pushed(revisions, name).map(|(_, keys)| keys);
+        let Some((mut earlier, later)) = table(before).zip(table(std::slice::from_ref(last))) else {
+            continue;
+        };
+        let replaced = draft::files(&earlier);
+        draft::inherit_files(&mut earlier, &later);
+        for (old, new) in replaced.iter().flatten().zip(draft::files(&earlier).iter().flatten()) {
+            text = text.replace(old, new);
+        }
+    }
+    Ok(text)
+}
+
+fn restored(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<String, String> {
     let is_common = |revision: &&SettingsRevision| [&None, &last.header.to].contains(&&revision.header.to);
     let (common, others): (Vec<_>, Vec<_>) = before.iter().partition(is_common);
     let state = common.iter().fold(String::new(), |state, revision| merge(&state, &revision.text));

@@ -1,7 +1,7 @@
 //! Turns an engineer's settings for one station into the text of a push, if they are within that right. Pure.
 //!
-//! An engineer names no file. The files for a camera's password and certificate are named here, after the station and
-//! the camera's address, and are kept only while that address stays and no member is new.
+//! An engineer names no file. The files for a camera's password and certificate are named here, and are kept only
+//! while the camera's address stays and no member is new. A new secret gets a new name, so the push alone puts it in use.
 
 use std::fmt::Write as _;
 
@@ -89,6 +89,19 @@ pub fn is_own_file(name: &str) -> bool {
     is_plain && name.starts_with(FILE_PREFIX) && matches!(name.rsplit('.').next(), Some("password" | "pem"))
 }
 
+/// Gives an `earlier` table the files that have replaced its own in a `later` one. A password belongs to its user.
+pub(crate) fn inherit_files(earlier: &mut Keys, later: &Keys) {
+    let has_members = members(earlier).all(|member| members(later).any(|it| it == member));
+    for (key, owners) in [(PASSWORD_KEY, &["camera", "camera_user"][..]), (CERTIFICATE_KEY, &["camera"][..])]
+    {
+        let is_own = |keys: &Keys| keys.get(key).and_then(Value::as_str).is_some_and(is_own_file);
+        let is_same = owners.iter().all(|owner| earlier.get(*owner) == later.get(*owner));
+        if has_members && is_same && is_own(earlier) && is_own(later) {
+            earlier[key] = later[key].clone();
+        }
+    }
+}
+
 /// The text of the push that removes a station.
 pub fn removal(name: &str) -> String {
     format!("[[stations]]\nname = {}\n{REMOVE} = true\n", toml::Value::from(name))
@@ -100,10 +113,24 @@ impl Draft {
     /// # Errors
     /// The settings are invalid, or go beyond an engineer's right. The text quotes no secret.
     pub fn new(
+        keys: Keys,
+        previous: Option<&Keys>,
+        changes: [FileChange; 2],
+        own: &Config,
+    ) -> Result<Self, String> {
+        Self::with_nonce(keys, previous, changes, own, "")
+    }
+
+    /// As [`Self::new`]. With a `nonce` that no other draft has, the new files replace none that is in use.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn with_nonce(
         mut keys: Keys,
         previous: Option<&Keys>,
         [password, certificate]: [FileChange; 2],
         own: &Config,
+        nonce: &str,
     ) -> Result<Self, String> {
         let is_reserved =
             |key: &&String| key.ends_with("_file") || ["camera_command", REMOVE].contains(&key.as_str());
@@ -135,7 +162,7 @@ impl Draft {
         let file = |change, old, extension| match change {
             FileChange::Keep => old,
             FileChange::Replace => {
-                Some(format!("{FILE_PREFIX}{name}-{}.{extension}", fingerprint([&*camera])))
+                Some(format!("{FILE_PREFIX}{name}-{}.{extension}", fingerprint([&*camera, nonce])))
             }
             FileChange::Remove => None,
         };

@@ -59,6 +59,13 @@ pub fn of<'a>(revisions: &'a [SettingsRevision], name: &str) -> Vec<Entry<'a>> {
             None if revision.text.starts_with(REPLACES_ALL) => None,
             None => continue,
         };
+        // A replaced secret is deleted, so no revision brings it back, and its replacement alone is no change.
+        if let Some(later) = &keys {
+            entries
+                .iter_mut()
+                .flat_map(|entry| &mut entry.keys)
+                .for_each(|it| draft::inherit_files(it, later));
+        }
         let before = entries.last().and_then(|last| last.keys.as_ref());
         if before != keys.as_ref() {
             entries.push(Entry { revision, changes: changes(before, keys.as_ref()), keys });
@@ -148,6 +155,22 @@ mod tests {
     use lineside_wire::RevisionId;
 
     use super::*;
+
+    #[test]
+    fn earlier_revisions_get_a_new_password_only_for_the_same_user() {
+        let table = |model, user, file| {
+            format!(
+                "model = '{model}'\ncamera_user = '{user}'\ncamera_password_file = 'camera-{file}.password'"
+            )
+        };
+        let tables = [table("a", "old", 1), table("a", "new", 2), table("b", "new", 2), table("b", "new", 3)];
+        let revisions = pushed(&tables.each_ref().map(String::as_str));
+        let file = |entry: Entry<'_>| draft::files(&entry.keys.unwrap())[0].clone().unwrap();
+        assert_eq!(
+            Vec::from_iter(of(&revisions, "cell").into_iter().map(file)),
+            [3, 3, 1].map(|file| format!("camera-{file}.password"))
+        );
+    }
 
     fn pushed(texts: &[&str]) -> Vec<SettingsRevision> {
         let revision = |(counter, text): (u64, &&str)| {
