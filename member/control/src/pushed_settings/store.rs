@@ -3,7 +3,13 @@
 //! A change is recorded as pending before `settings.toml` is touched. After a crash or a trial, the text of that file
 //! therefore shows whether the change was kept.
 
-use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::SocketAddr,
+    path::Path,
+    time::Duration,
+};
 
 use lineside_certs::{
     AuditEvent, AuditLog, Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest,
@@ -75,6 +81,9 @@ struct Pending {
     cause: Cause,
     /// The text of `settings.toml` with the change.
     text: String,
+    /// The keys that differ from the text before, for the audit log.
+    #[serde(default)]
+    keys: String,
     /// Whether the member restarted for the change. Only then does discarding it count as a rollback.
     restarted: bool,
 }
@@ -374,14 +383,12 @@ impl SettingsStore {
         let result = self.compare(&text);
         if result.mistakes.is_empty() {
             let is_signed = revision.is_some();
+            let keys = self.changed_keys(&text)?;
             self.begin(revision.map(Cause::Push), &text)?;
             // An unsigned push has no pending record, so it cannot be audited later, when it is kept.
             if !is_signed {
-                self.audit(&SettingsRevision::unsigned(
-                    RevisionId { counter: 0, id: 0 },
-                    None,
-                    push.to_owned(),
-                ));
+                let id = RevisionId { counter: 0, id: 0 };
+                self.audit(&SettingsRevision::unsigned(id, None, push.to_owned()), &keys);
             }
         }
         Ok(result)
@@ -509,7 +516,9 @@ impl SettingsStore {
     }
 
     fn begin(&mut self, cause: Option<Cause>, text: &str) -> io::Result<()> {
-        self.record.pending = cause.map(|cause| Pending { cause, text: text.to_owned(), restarted: false });
+        let keys = self.changed_keys(text)?;
+        self.record.pending =
+            cause.map(|cause| Pending { cause, text: text.to_owned(), keys, restarted: false });
         self.save()?;
         self.pushed.replace(text.as_bytes())?;
         self.effects.reloads = true;
@@ -546,13 +555,13 @@ impl SettingsStore {
     }
 
     fn finish(&mut self, is_kept: bool) -> io::Result<()> {
-        let Some(Pending { cause, restarted, .. }) = self.record.pending.take() else { return Ok(()) };
+        let Some(Pending { cause, keys, restarted, .. }) = self.record.pending.take() else { return Ok(()) };
         let ids = match cause {
             Cause::Relay { revisions, .. } => revisions,
             Cause::Push(revision) => {
                 let id = revision.header.id;
                 if is_kept {
-                    self.audit(&revision);
+                    self.audit(&revision, &keys);
                 }
                 // A copy that was relayed in the meantime may be a later edition.
                 if is_kept && self.record.log.get(id).is_none() {
@@ -571,15 +580,22 @@ impl SettingsStore {
         self.save()
     }
 
-    /// Writes a revision's keys to the audit log, without their values, which may be secrets.
-    fn audit(&self, revision: &SettingsRevision) {
-        let keys = Vec::from_iter(entries(&revision.text).into_keys()).join(", ");
+    /// The keys that these settings set, change or unset. A revision's own do not tell: an undo may repeat all the others.
+    fn changed_keys(&self, text: &str) -> io::Result<String> {
+        let (old, new) = (entries(&self.text()?), entries(text));
+        let mut keys = BTreeSet::from_iter(old.keys().chain(new.keys()).map(String::as_str));
+        keys.retain(|key| old.get(*key) != new.get(*key));
+        Ok(if keys.is_empty() { "no key".to_owned() } else { Vec::from_iter(keys).join(", ") })
+    }
+
+    /// Writes the keys that a revision has changed to the audit log, without their values, which may be secrets.
+    fn audit(&self, revision: &SettingsRevision, keys: &str) {
         let how = match self.credentials.identity().trust().verify_revision(revision) {
             Ok(signer) => format!("revision {}, signed by {}", revision.header.id, signer.name),
             Err(_) => "unsigned, for this member only".to_owned(),
         };
         let by = stamp(revision).map_or("an administrator", |(_, author)| author);
-        self.audit_log.note_blocking(AuditEvent::SettingsChanged, &keys, by, &how);
+        self.audit_log.note_blocking(AuditEvent::SettingsChanged, keys, by, &how);
     }
 
     fn compare(&self, text: &str) -> SettingsResult {

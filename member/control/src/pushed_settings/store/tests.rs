@@ -128,3 +128,21 @@ async fn a_joining_gateway_requires_keys_until_it_knows_the_settings() {
     assert!(member.requires_keys());
     assert!(member.reconcile().is_empty() && !member.requires_keys());
 }
+
+#[tokio::test]
+async fn an_undo_is_audited_with_the_key_that_it_unsets_and_not_those_that_it_repeats() {
+    let mut member = TestStore::new();
+    let state = state_directory(&member.store.started.config);
+    std::fs::create_dir_all(&state).unwrap();
+    let undo = format!("{}{KEYS}", lineside_member_config::REPLACES_ALL);
+    for (counter, text) in [(1, KEYS), (2, "[gateway]\nburst = 7\n"), (3, &undo), (4, KEYS)] {
+        let push = member.revision(counter, 1, text);
+        assert!(member.step(Apply, &push) && member.step(Keep, &push));
+    }
+    let log = std::fs::read_to_string(state.join("audit.jsonl")).unwrap();
+    let name = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["name"].clone();
+    assert_eq!(
+        Vec::from_iter(log.lines().map(name)),
+        ["gateway.keys", "gateway.burst", "gateway.burst", "no key"]
+    );
+}
