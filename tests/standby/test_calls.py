@@ -92,6 +92,15 @@ def test_a_standby_that_was_not_in_contact_until_the_failure_waits_for_a_confirm
 
 def test_a_change_needs_both_members_or_a_confirmation(pair):
     start(pair)
+    pair.press.command("models", "push", pair.home / "models/other", "--name", "reader", "--canary", "50")
+    pair.settle()
+    with pair.without_peer("press"):
+        pair.wait_until_down("weld")
+        rejected = pair.press.run("rollout", "abort", "reader")
+        assert rejected.returncode and "weld does not respond" in rejected.stderr, rejected
+    pair.settle()
+    pair.press.command("rollout", "abort", "reader")
+    pair.settle()
     with pair.killed("weld"):
         pair.wait_until_down("weld")
         rejected = pair.try_push(pair.table(model="other"))
@@ -117,6 +126,29 @@ def test_the_standby_has_the_camera_s_password_and_needs_no_ca_host(pair):
     pair.wait_until(lambda: pair.active("weld") == "weld")
     inspect(pair, pair.weld, 1)
     assert all(SECRET not in member.log_file.read_text() for member in [pair.press, pair.weld])
+
+
+def test_an_apply_that_fails_leaves_the_password_as_it_was(pair):
+    def secrets():
+        return {file.name: file.read_bytes() for file in (pair.press.data_dir / "secrets").iterdir()}
+
+    pair.add_web_camera(login="")
+    settings = {"name": NAME, "member": "press", "standby": "weld", "model": "reader", "deadline": "20s"}
+    settings |= {"camera": pair.camera["url"], "camera_user": USER}
+    with pair.lan.inside("press"):
+        engineer = Engineer(pair.press)
+        engineer.apply(settings, password=PASSWORD)
+        pair.settle()
+        before, revision = secrets(), engineer.call("stations.settings", station=NAME)["revision"]
+        # It takes no file, which shows only after press has got its own.
+        (folder := pair.weld.data_dir / "secrets").rename(aside := folder.with_name("aside"))
+        folder.touch()
+        change = {"settings": settings | {"camera_user": "other"}, "revision": revision, "password": "another"}
+        assert "cannot be written" in engineer.error("stations.apply", **change)
+        folder.unlink()
+        aside.rename(folder)
+    assert secrets() == before
+    inspect(pair, pair.members[pair.settle()], 1)
 
 
 def test_the_loss_of_the_first_machine_during_an_apply_leaves_one_recipe_on_both(pair):

@@ -66,6 +66,8 @@ def test_the_end_of_a_canary_is_confirmed_like_any_change(pair):
         push_canary()
         pair.press.command("rollout", order, "reader")
         assert {one.model for one in pair.convey(5)} == {model}
+    audit = pair.press.run("certs", "audit").stdout
+    assert all(words in audit for words in ["canary version 3 aborted", "canary version 4 promoted"]), audit
     pair.settle()
     pair.check()
 

@@ -27,7 +27,7 @@ use crate::{
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Longest wait for a switch: more than a member's own, and its search for the station.
-const SWITCH_TIMEOUT: Duration = Duration::from_secs(20);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest wait for the stations in `lineside status`. A gateway waits up to 2 s for the other gateways.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -277,6 +277,11 @@ async fn inspect(client: &Client, gateway: &MemberRow, params: &TriggerParams, f
 }
 
 async fn switch(client: &Client, gateway: &MemberRow, params: &SwitchParams, format: Format) -> Outcome {
+    if params.force && format == Format::Table {
+        output::note(
+            "this can take some seconds: an absent member has to stay off or disconnected meanwhile",
+        );
+    }
     // One attempt: a second one would switch back.
     let to = Destination { node: gateway.node, address: gateway.address };
     let asked = client.pool().ask_at(to, roles::STATIONS_SWITCH, params, Instant::now() + SWITCH_TIMEOUT);

@@ -11,7 +11,7 @@ use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use self::choice::{Choice, Interface, PeerCounts};
-pub use self::system::{bind_address, cards_for, has_carrier};
+pub use self::system::{bind_address, cards_for, has_carrier, lacks_carrier};
 
 /// Maximum number of addresses in a join token. They are tried in turn, and the token must stay short enough to copy.
 const REACHABLE_MAX: usize = 4;

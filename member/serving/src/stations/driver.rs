@@ -77,6 +77,7 @@ impl Driver {
         };
         tokio::select! {
             () = save => {}
+            () = self.directory.probe_disk() => {}
             () = self.directory.serve_locally() => {}
             () = self.directory.follow_address_ranks() => {}
             () = self.supervise(&closing, &survey) => {}

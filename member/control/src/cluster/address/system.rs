@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use if_addrs::{IfAddr, IfOperStatus};
+use if_addrs::IfAddr;
 use lineside_gateway::Network;
 
 use super::choice::{Interface, Kind};
@@ -30,7 +30,8 @@ pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
     let described = found.iter().map(|interface| Interface {
         ip: interface.ip(),
         kind: kind(&interface.name, interface.is_p2p),
-        has_carrier: matches!(interface.oper_status, IfOperStatus::Up | IfOperStatus::Unknown),
+        // The kernel's IFF_RUNNING. It is also set for a driver that cannot tell.
+        has_carrier: interface.is_oper_up(),
         has_default_route: routed.contains(&interface.ip()),
     });
     described.collect()
@@ -52,12 +53,15 @@ pub fn bind_address(configured: SocketAddr) -> SocketAddr {
 
 /// Returns whether a non-loopback interface has this address, and its link is up.
 pub fn has_carrier(ip: IpAddr) -> bool {
-    let is_up =
-        |card: &if_addrs::Interface| matches!(card.oper_status, IfOperStatus::Up | IfOperStatus::Unknown);
     // A failure to list interfaces, as when file descriptors run out, does not mean that the link is down.
     !ip.is_loopback()
         && if_addrs::get_if_addrs()
-            .map_or(true, |cards| cards.iter().any(|card| card.ip() == ip && is_up(card)))
+            .map_or(true, |cards| cards.iter().any(|card| card.ip() == ip && card.is_oper_up()))
+}
+
+/// Returns whether an interface has this address, and its link is down.
+pub fn lacks_carrier(ip: IpAddr) -> bool {
+    if_addrs::get_if_addrs().is_ok_and(|cards| cards.iter().any(|card| card.ip() == ip && !card.is_oper_up()))
 }
 
 /// Returns the name and address of each interface that has another address in the subnet of `ip`.

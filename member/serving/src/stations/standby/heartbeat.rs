@@ -30,6 +30,9 @@ pub(crate) struct Condition {
     pub(super) errors_in_a_row: u64,
     #[serde(default)]
     pub(super) cannot_record: bool,
+    /// Why it cannot write to its data directory.
+    #[serde(default)]
+    pub(super) write_error: Option<String>,
     /// Whether a handover has to wait, because the virtual IP would not follow at once.
     #[serde(skip)]
     pub(super) awaits_address: bool,
@@ -86,7 +89,7 @@ pub(crate) enum Order {
 impl Heartbeat {
     /// Why this member could not take over from the `active` one. A camera or a PLC is quoted after the first colon.
     pub(super) fn obstacle(&self, active: Option<&Condition>) -> Option<String> {
-        let Condition { hash, revision, problem, .. } = &self.condition;
+        let Condition { hash, revision, problem, write_error, .. } = &self.condition;
         let differs = active.is_some_and(|active| {
             let is_as_good =
                 revision.is_at_least(&active.revision) && !revision.lacks_more_than(&active.revision);
@@ -96,9 +99,13 @@ impl Heartbeat {
             _ if self.is_leaving => Some("it is shutting down".to_owned()),
             _ if self.is_outdated() => self.outdated(),
             Some(problem) => Some(format!("it cannot inspect: {problem}")),
-            None => {
-                differs.then(|| "its models or settings differ from those of the active member".to_owned())
+            None if differs => {
+                Some("its models or settings differ from those of the active member".to_owned())
             }
+            // It would lose records and changes, but is still better than no active member.
+            None => active.and(write_error.as_ref()).map(|why| {
+                format!("it cannot write to its data directory: {why}; free space there, or repair its disk")
+            }),
         }
     }
 

@@ -4,10 +4,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::{heartbeat::Condition, takeover::INTERVAL};
+
+/// Longest loss of the link after which a member resumes by itself.
+pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(5);
+
+/// How long a confirmation waits for the absent member. One that is disconnected throughout no longer resumes then,
+/// also if its kernel has taken a second to report the lost carrier.
+pub(super) const FORCE_DELAY: Duration = OUTAGE_MAX.saturating_add(Duration::from_secs(3));
+
+/// How long a member that lost its peer with its link leaves the other to respond again. That one has probably gone on.
+const RECONNECT: Duration = Duration::from_secs(3);
+
 /// Time after the last contact at which a camera that has sent nothing since counts as lost together with the peer.
 const TOGETHER: Duration = Duration::from_secs(3);
 
-/// How long a camera that fails later must stay down without any trigger. A trigger proves that the line is connected.
+/// How long a camera that fails later must stay down without a trigger or a PLC's request, which prove that the line is
+/// connected. A carrier proves nothing: the switch may have lost its uplink.
 pub(super) const QUIET_MAX: Duration = Duration::from_secs(10);
 
 /// What a member sees of its network.
@@ -23,19 +36,31 @@ pub(super) struct Connectivity {
 pub(super) struct Isolation {
     last: Connectivity,
     link_lost: Option<Instant>,
+    /// Whether it was in contact until then.
+    had_peer: bool,
+    /// Until when a lost link keeps it from being active.
+    paused_until: Option<Instant>,
     /// From when a camera that is down counts; `None` until its next frame.
     camera_due: Option<Instant>,
     has_frame: bool,
 }
 
 impl Isolation {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { camera_due: Some(now + QUIET_MAX), ..Self::default() }
+    /// A link that `is_waived` counts only once it has been up again.
+    pub(super) fn new(is_waived: bool, now: Instant) -> Self {
+        let last = Connectivity { is_link_down: is_waived, ..Connectivity::default() };
+        Self { last, camera_due: Some(now + QUIET_MAX), ..Self::default() }
+    }
+
+    /// Whether its link is lost, or has only just returned.
+    pub(super) fn is_paused(&self, now: Instant) -> bool {
+        self.link_lost.is_some() || self.paused_until.is_some_and(|until| now < until)
     }
 
     /// Notes a response to a poll that was sent at `asked`.
     pub(super) fn hear(&mut self, asked: Instant) {
         self.link_lost.take_if(|lost| *lost < asked);
+        self.paused_until = None;
         (self.camera_due, self.has_frame) = (Some(asked + TOGETHER), false);
     }
 
@@ -45,16 +70,22 @@ impl Isolation {
     }
 
     /// Returns whether this member counts as disconnected.
-    pub(super) fn step(&mut self, seen: Connectivity, is_alone: bool, now: Instant) -> bool {
+    pub(super) fn step(&mut self, condition: &Condition, is_alone: bool, now: Instant) -> bool {
+        let seen = condition.connectivity;
         let last = std::mem::replace(&mut self.last, seen);
-        if seen.is_link_down && !last.is_link_down {
-            self.link_lost = Some(now);
+        if seen.is_link_down && !last.is_link_down && self.link_lost.is_none() {
+            (self.link_lost, self.had_peer) = (Some(now), !is_alone);
+        }
+        // The link's return is seen up to a step late.
+        let has_lost_link = self.link_lost.is_some_and(|lost| lost + OUTAGE_MAX + 2 * INTERVAL < now);
+        if self.link_lost.take_if(|_| !seen.is_link_down && !has_lost_link).is_some() {
+            self.paused_until = self.had_peer.then_some(now + RECONNECT);
         }
         self.has_frame |= is_alone && seen.frames > last.frames;
-        if self.has_frame && (!seen.is_camera_down || seen.triggers != last.triggers) {
+        if self.has_frame && (!seen.is_camera_down || seen.triggers != last.triggers || condition.has_plc) {
             self.camera_due = Some(now + QUIET_MAX);
         }
         let has_lost_camera = seen.is_camera_down && self.camera_due.is_some_and(|due| due <= now);
-        is_alone && (self.link_lost.is_some() || has_lost_camera)
+        is_alone && (has_lost_link || has_lost_camera)
     }
 }

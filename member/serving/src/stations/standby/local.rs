@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::takeover::{INTERVAL, ORDER_TIMEOUT};
+use super::{
+    isolation::FORCE_DELAY,
+    takeover::{INTERVAL, ORDER_TIMEOUT},
+};
 use crate::stations::Directory;
 
 const REQUEST: &str = "run/stations.request";
@@ -56,7 +59,7 @@ pub async fn ask_locally<T: DeserializeOwned>(
         Err(_) if fs::remove_file(&request).is_ok() => {
             Err(io::Error::other("no member with this data directory runs a station that has a standby"))
         }
-        Err(_) => timeout(ORDER_TIMEOUT, response).await?,
+        Err(_) => timeout(FORCE_DELAY + ORDER_TIMEOUT, response).await?,
     }
 }
 

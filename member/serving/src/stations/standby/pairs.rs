@@ -10,7 +10,7 @@ use std::{
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_gateway::time::unix_ms;
 use lineside_member_config::Config;
-use lineside_member_control::cluster::address::has_carrier;
+use lineside_member_control::cluster::address::{has_carrier, lacks_carrier};
 use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, TriggerConfig};
 use lineside_wire::{ModelName, ModelVersion, wall_clock};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -67,6 +67,9 @@ impl Pair {
         let may_move = self.link.is_none() || self.takeover.peer().is_some();
         self.link = if may_move && has_carrier(own) {
             Some((own, false))
+        } else if self.link.is_none() {
+            // It has started without its cable, or announces an address that is on no card.
+            lacks_carrier(own).then_some((own, true))
         } else {
             self.link.map(|(ip, _)| (ip, !has_carrier(ip)))
         };
@@ -109,6 +112,7 @@ impl Directory {
                 link: None,
             }
         };
+        pair.check_link(self.local.state().address.ip());
         self.step(&mut pair);
         pairs.insert(name, pair);
     }
@@ -187,6 +191,7 @@ impl Directory {
             .failure
             .as_ref()
             .map(|why| format!("{} cannot store the pair's state: {why}", own.member));
+        let write_error = self.store().write_error();
         pair.warnings = unsaved.into_iter().chain(virtual_ip::address_warning(&config, &own)).collect();
         if let Some((hash, read)) = handle.peer_hash(takeover.needs_peer_hash()) {
             takeover.see_peer_hash(hash, read);
@@ -213,6 +218,7 @@ impl Directory {
             revision,
             errors_in_a_row: tally.errors_in_a_row(),
             cannot_record: pair.cannot_record,
+            write_error: write_error.map(shorten),
             awaits_address: is_active
                 && virtual_ip::is_behind(&own)
                 && self.virtual_ip(|address| address.is_checked(now)),

@@ -6,10 +6,15 @@ use serde_json::{Value, json};
 
 use super::{
     confirmation::Running,
+    isolation::OUTAGE_MAX,
     pairs::{Pair, counts},
     takeover::{Mode, Takeover},
 };
 use crate::stations::metrics::PairMetrics;
+
+/// It quotes no cause: callers that may not see a camera's or a PLC's address get it, too.
+const FLAPPING: &str = "it has switched between its members three times or more in the last ten minutes, and each \
+                        switch can cost a part: see the causes in its Details in the web UI, or in `lineside certs audit`";
 
 impl Pair {
     /// Whether the station stays available without this member.
@@ -31,13 +36,15 @@ impl Pair {
         let [triggers, ok, nok, errors, missed] = self.takeover.counts(counts(status.counts));
         status.counts = Counts { triggers, ok, nok, errors, missed };
         status.warnings.extend(self.warnings.iter().cloned());
+        status.warnings.extend(self.takeover.is_flapping().then(|| FLAPPING.to_owned()));
         if own.is_active {
             let warning = |why: String| format!("{OF_STANDBY}{other} is not ready, since {why}");
             status.warnings.extend(self.obstacle().map(warning));
             status.problems.extend(own.is_outdated().then(|| self.why_stopped(&status.name)));
         } else if self.takeover.is_served() {
-            // The active member reports them, as a warning.
-            status.problems.clear();
+            // The active member reports them, as a warning. One that both have stays, so that it outlasts switches.
+            let shared = self.takeover.peer().and_then(|peer| peer.condition.problem.as_deref());
+            status.problems.retain(|problem| shared.is_some_and(|shared| problem.starts_with(shared)));
         } else {
             status.problems.push(self.why_stopped(&status.name));
         }
@@ -64,6 +71,11 @@ impl Pair {
             None if *is_isolated => {
                 format!(
                     "{name} lost {other} together with its camera or link, and may have missed a change: reconnect them"
+                )
+            }
+            None if self.takeover.lacks_link() => {
+                format!(
+                    "{name} has lost its link, and resumes by itself only if that is back within {OUTAGE_MAX:?}"
                 )
             }
             None if is_selected_by_plc => format!(

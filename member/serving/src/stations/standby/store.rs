@@ -1,12 +1,19 @@
-//! Keeps each pair's state in the data directory.
+//! Keeps each pair's state in the data directory, and checks that this can be written.
 
-use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Write as _},
+    path::Path,
+    time::Duration,
+};
 
 use lineside_disk as disk;
 use lineside_gateway::time::unix_ms;
 use lineside_member_control::data_dir::state_directory;
 use lineside_wire::wall_clock;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use super::takeover::{ABSENCE_MAX, Stored};
 use crate::stations::Directory;
@@ -17,6 +24,13 @@ const FORMAT: u32 = 1;
 /// Far more than the most stations with the most recipes take.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
+/// A standby writes nothing else that would show a full or read-only disk. A shorter interval wears a flash card more.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_FILE: &str = "run/pairs.probe";
+
+/// More than a file system keeps inside its metadata, and about what a restart writes.
+const PROBE_BYTES: usize = 64 << 10;
+
 #[derive(Default)]
 pub(crate) struct Store {
     /// By station. A pair takes its entry when it starts.
@@ -24,6 +38,14 @@ pub(crate) struct Store {
     written: BTreeMap<String, Stored>,
     /// Why the last write failed.
     pub(super) failure: Option<String>,
+    /// The same for the last probe.
+    probe_failure: Option<String>,
+}
+
+impl Store {
+    pub(super) fn write_error(&self) -> Option<String> {
+        self.probe_failure.clone().or_else(|| self.failure.clone())
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -63,10 +85,24 @@ impl Directory {
     pub(crate) async fn load_pairs(&self) {
         let file = state_directory(&self.config()).join(FILE);
         match self.files.run(move || load(&file, &Moment::now()).map_err(|error| error.to_string())).await {
-            Ok(pairs) => *self.store() = Store { loaded: pairs.clone(), written: pairs, failure: None },
+            Ok(pairs) => *self.store() = Store { loaded: pairs.clone(), written: pairs, ..Store::default() },
             Err(error) => {
                 tracing::warn!(%error, file = FILE, "cannot read the state of stations with a standby");
             }
+        }
+    }
+
+    /// Checks that the data directory can be written, while this member has a pair. Never returns.
+    pub(crate) async fn probe_disk(&self) {
+        let files = disk::FileWorker::default();
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.pairs().is_empty() {
+                continue;
+            }
+            let file = self.config().data_dir().join(PROBE_FILE);
+            let probed = files.run(move || probe(&file).map_err(|error| error.to_string())).await;
+            self.store().probe_failure = probed.err().map(|error| error.to_string());
         }
     }
 
@@ -107,6 +143,13 @@ fn load(file: &Path, now: &Moment) -> io::Result<BTreeMap<String, Stored>> {
 
 fn write(file: &Path, contents: &Contents) -> io::Result<()> {
     disk::write_whole(file, &serde_json::to_vec(contents)?, disk::SECRET_MODE)
+}
+
+/// The file is deleted first, so its bytes take their room but never reach the disk.
+fn probe(file: &Path) -> io::Result<()> {
+    let mut open = disk::open_to_append(file, disk::SECRET_MODE)?;
+    fs::remove_file(file)?;
+    open.write_all(&vec![1; PROBE_BYTES])
 }
 
 #[cfg(test)]

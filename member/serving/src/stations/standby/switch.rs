@@ -11,8 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     heartbeat::{Heartbeat, Order},
-    pairs::Pair,
-    takeover::{INTERVAL, ORDER_TIMEOUT, TIMEOUT},
+    isolation::FORCE_DELAY,
+    pairs::{Pair, mode},
+    takeover::{INTERVAL, Mode, ORDER_TIMEOUT, TIMEOUT},
 };
 use crate::stations::{Directory, placement::place};
 
@@ -131,6 +132,21 @@ impl Directory {
         timeout(TIMEOUT, Box::pin(self.heartbeat_at(to, station, order))).await.ok()?
     }
 
+    /// Waits until an absent member responds, or could no longer resume by itself. The time counts from the command: the
+    /// member may have served the line alone until its cable was pulled, however long it has been silent.
+    async fn returns_in_time(&self, station: &str, member: &str) -> bool {
+        // A PLC that selects never takes both.
+        if self.config().stations.iter().any(|it| it.name == station && mode(it) == Mode::Plc) {
+            return false;
+        }
+        let responded = async {
+            while self.heartbeat_of(member, station, None).await.is_none() {
+                sleep(INTERVAL).await;
+            }
+        };
+        timeout(FORCE_DELAY, responded).await.is_ok()
+    }
+
     /// Switches a pair, and waits until only the chosen member is active.
     pub(crate) async fn switch_pair(
         &self,
@@ -143,6 +159,11 @@ impl Directory {
         let beats = self.heartbeats(&station, members).await;
         let target = choose(members, &beats, to.as_deref(), force).map_err(rejected)?;
         let (member, other) = (members[target], members[1 - target]);
+        if force && beats[1 - target].is_none() && self.returns_in_time(&station, other).await {
+            return Err(rejected(format!(
+                "{other} has responded again, so it is neither off nor disconnected; nothing was confirmed"
+            )));
+        }
         if force {
             let confirmed = self.heartbeat_of(member, &station, Some(Order::Confirm)).await;
             confirmed.ok_or_else(|| rejected(format!("{member} does not respond")))?;
@@ -224,6 +245,11 @@ mod tests {
 
     #[test]
     fn switch_needs_a_ready_standby_or_a_confirmation() {
+        let unwritable = || {
+            let mut beat = beat(false, 1)?;
+            beat.condition.write_error = Some("no space left".to_owned());
+            Some(beat)
+        };
         for (beats, to, force, expected) in [
             ([beat(true, 1), beat(false, 1)], None, false, Ok(1)),
             ([beat(true, 1), beat(false, 1)], Some("press"), false, Ok(0)),
@@ -235,6 +261,8 @@ mod tests {
             ([None, beat(false, 1)], Some("weld"), false, Err("--force")),
             ([None, beat(false, 1)], None, true, Ok(1)),
             ([beat(false, 1), beat(false, 2)], None, true, Err("--to")),
+            ([beat(true, 1), unwritable()], None, false, Err("cannot write")),
+            ([beat(true, 1), unwritable()], None, true, Ok(1)),
         ] {
             match (choose(["press", "weld"], &beats, to, force), expected) {
                 (Err(why), Err(words)) => assert!(why.contains(words), "{why}"),

@@ -46,6 +46,14 @@ const UNHEARD_CHANGE: Duration = Duration::from_secs(4);
 
 const SWITCHES_MAX: usize = 20;
 
+/// So many unplanned switches within this time are reported. Two can be a rehearsal, with a plug pulled on each side.
+const FLAPPING_SWITCHES: usize = 3;
+const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
+
+/// How the causes of planned switches end. Members of every release word them so.
+const HANDED_OVER: &str = "handed over";
+const CONFIRMED: &str = "an administrator confirmed it";
+
 /// What triggers the station.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -71,6 +79,9 @@ pub(super) struct Alone {
     hash: u32,
     term: u64,
     is_forced: bool,
+    /// Whether it was confirmed without its link, as after the loss of a peer on a direct cable.
+    #[serde(default)]
+    is_link_down: bool,
 }
 
 /// One member's side of a pair.
@@ -113,7 +124,8 @@ pub(super) struct Takeover {
 impl Takeover {
     pub(super) fn new(mode: Mode, names: [String; 2], stored: Stored, now: Instant) -> Self {
         let mut own = Heartbeat { confirmed: stored.confirmed, ..Heartbeat::default() };
-        if let Some(Alone { hash, term, is_forced }) = stored.alone {
+        let isolation = Isolation::new(stored.alone.as_ref().is_some_and(|alone| alone.is_link_down), now);
+        if let Some(Alone { hash, term, is_forced, .. }) = stored.alone {
             (own.agreed, own.term, own.is_confirmed) = (Some(hash), term, is_forced);
         }
         Self {
@@ -134,7 +146,7 @@ impl Takeover {
             last_run: stored.own,
             changed: now,
             lease: None,
-            isolation: Isolation::new(now),
+            isolation,
             is_isolated: stored.is_isolated,
             impairment: Impairment::default(),
             hand_over_cause: None,
@@ -144,12 +156,18 @@ impl Takeover {
     pub(super) fn stored(&self) -> Stored {
         let Heartbeat { agreed, term, is_confirmed, is_active, .. } = self.own;
         let is_alone = self.mode == Mode::Heartbeat && is_active && self.peer().is_none();
+        let is_link_down = self.own.condition.connectivity.is_link_down;
         Stored {
             members: self.names.clone(),
             own: self.last_run.clone(),
             confirmed: self.own.confirmed.clone(),
             is_isolated: self.is_isolated,
-            alone: agreed.filter(|_| is_alone).map(|hash| Alone { hash, term, is_forced: is_confirmed }),
+            alone: agreed.filter(|_| is_alone).map(|hash| Alone {
+                hash,
+                term,
+                is_forced: is_confirmed,
+                is_link_down,
+            }),
         }
     }
 
@@ -241,6 +259,20 @@ impl Takeover {
     /// Whether either member is active, or was a moment ago.
     pub(super) fn is_served(&self) -> bool {
         self.stepped < self.served + GRACE
+    }
+
+    /// Whether a lost link keeps it from being active alone.
+    pub(super) fn lacks_link(&self) -> bool {
+        self.isolation.is_paused(self.stepped)
+    }
+
+    /// Whether the active member has changed again and again without anybody asking for it.
+    pub(super) fn is_flapping(&self) -> bool {
+        let counts = |switch: &&Switch| {
+            let age = Duration::from_millis(self.own.condition.time_ms.abs_diff(switch.time_ms));
+            age < FLAPPING_WINDOW && !switch.cause.ends_with(HANDED_OVER) && switch.cause != CONFIRMED
+        };
+        self.own.switches.iter().filter(counts).count() >= FLAPPING_SWITCHES
     }
 
     /// Whether a confirmation waits to take effect.
@@ -360,7 +392,7 @@ impl Takeover {
             self.changed = now;
         }
         let is_alone = self.mode == Mode::Heartbeat && self.peer().is_none();
-        if self.isolation.step(condition.connectivity, is_alone, now) && self.own.agreed.is_some() {
+        if self.isolation.step(&condition, is_alone, now) && self.own.agreed.is_some() {
             self.is_isolated = true;
             self.forget_agreement();
         }
@@ -399,6 +431,7 @@ impl Takeover {
         let own = &self.own;
         match self.peer() {
             _ if self.is_confirming() => true,
+            None if self.lacks_link() => false,
             // After a restart, the other gets the time to say that it is back.
             None if self.leads.is_none() && now < self.awake_since + TIMEOUT => false,
             None => own.is_active || !own.is_handing_over,
@@ -421,7 +454,7 @@ impl Takeover {
         let time_ms = self.own.condition.time_ms;
         match self.leads.replace(true) {
             Some(true) => {}
-            _ if self.is_confirming() => self.record(time_ms, "an administrator confirmed it".to_owned()),
+            _ if self.is_confirming() => self.record(time_ms, CONFIRMED.to_owned()),
             Some(false) => self.unexplained = Some((now, time_ms)),
             // Its first start is no switch.
             None => {}
@@ -439,7 +472,7 @@ impl Takeover {
         match (problem, deselection) {
             _ if self.own.is_handing_over => Some(match self.hand_over_cause {
                 Some(why) => format!("{name} handed over, since {why}"),
-                None => format!("{name} handed over"),
+                None => format!("{name} {HANDED_OVER}"),
             }),
             (Some(problem), _) => Some(format!("{name} could not inspect: {problem}")),
             (None, Some(why)) if !is_inspecting => Some(format!("{name} was deselected: {why}")),

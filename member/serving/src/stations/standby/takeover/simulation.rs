@@ -8,7 +8,12 @@ use std::ops::Range;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    super::{changes::would_miss_change, isolation::Connectivity, revision::tests::revision, switch::choose},
+    super::{
+        changes::would_miss_change,
+        isolation::{Connectivity, FORCE_DELAY},
+        revision::tests::revision,
+        switch::choose,
+    },
     *,
 };
 
@@ -29,6 +34,8 @@ enum Trigger {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {
     IgnoresIsolation,
+    IgnoresCamera,
+    ForcesAtOnce,
     ReportsUnconfirmed,
     StoresNothing,
 }
@@ -39,11 +46,19 @@ enum Event {
     Stop,
     Restart,
     Freeze,
-    Unplug { keeps_carrier: bool },
+    Unplug {
+        keeps_carrier: bool,
+    },
+    /// The link is lost for no longer than a survivor outlasts.
+    Blip,
+    /// In a partition, a person pulls the cable, confirms and changes the other member, and plugs it in again.
+    Replace,
     Partition,
     FillDisk,
     Repair,
-    Change { is_undo: bool },
+    Change {
+        is_undo: bool,
+    },
     Force,
     Switch,
 }
@@ -163,7 +178,7 @@ impl Plant {
         self.recover()?;
         for _ in 0..EVENTS {
             let (at, flag) = (self.random.random_range(0..2), self.random.random());
-            let event = match self.random.random_range(0..22) {
+            let event = match self.random.random_range(0..24) {
                 0 => Event::Kill,
                 1 => Event::Stop,
                 2 => Event::Restart,
@@ -174,6 +189,8 @@ impl Plant {
                 8 => Event::Switch,
                 9..12 => Event::Force,
                 12..17 => Event::Change { is_undo: flag },
+                17 => Event::Blip,
+                18 => Event::Replace,
                 _ => Event::Repair,
             };
             let longest = [3, 10, 10, 70, 70, 70, 200][self.random.random_range(0..7)];
@@ -206,7 +223,8 @@ impl Plant {
             Event::Partition => self.is_partitioned ^= true,
             Event::FillDisk => machine.is_disk_full = true,
             Event::Repair => {
-                (machine.unplugged, machine.seen.is_link_down, machine.is_disk_full) = (None, false, false);
+                machine.is_disk_full = false;
+                self.plug(at);
                 self.start(at);
             }
             _ if machine.running().is_none() => {}
@@ -215,7 +233,9 @@ impl Plant {
             Event::Stop => self.stop(at)?,
             Event::Restart => self.restart(at)?,
             Event::Change { is_undo } => self.change(at, is_undo),
-            Event::Force => self.force(at),
+            Event::Blip => self.blip(at)?,
+            Event::Replace => self.replace(at)?,
+            Event::Force => self.force(at)?,
             Event::Switch => _ = self.switch(at, false),
         }
         Ok(())
@@ -254,6 +274,39 @@ impl Plant {
         if must_resume && !self.inspects(at) { Err("the survivor does not resume") } else { Ok(()) }
     }
 
+    fn blip(&mut self, at: usize) -> Result<(), &'static str> {
+        if self.machines[at].unplugged.is_some() {
+            return Ok(());
+        }
+        let machine = &self.machines[at];
+        let is_survivor = self.machines[1 - at].side.is_none() && machine.heard + TIMEOUT < self.now;
+        // Its camera has to be seen once without the other member, or it counts as lost together with that.
+        let is_settled = machine.heard + TIMEOUT + 2 * INTERVAL < self.now && !machine.seen.is_camera_down;
+        let must_resume = is_survivor && is_settled && self.inspects(at) && machine.runs == machine.knows;
+        self.apply(at, Event::Unplug { keeps_carrier: false })?;
+        let ticks = self.random.random_range(1..=50);
+        self.advance(ticks)?;
+        self.plug(at);
+        self.advance(10)?;
+        if must_resume && !self.inspects(at) { Err("a short loss of link needs a person") } else { Ok(()) }
+    }
+
+    fn replace(&mut self, at: usize) -> Result<(), &'static str> {
+        self.is_partitioned = true;
+        self.advance(10)?;
+        self.apply(at, Event::Unplug { keeps_carrier: false })?;
+        self.apply(1 - at, Event::Force)?;
+        self.apply(1 - at, Event::Change { is_undo: false })?;
+        self.advance(10)?;
+        self.plug(at);
+        Ok(())
+    }
+
+    fn plug(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        (machine.unplugged, machine.seen.is_link_down) = (None, false);
+    }
+
     fn change(&mut self, at: usize, is_undo: bool) {
         let is_rejected =
             self.trigger != Trigger::PlcClient && would_miss_change(&self.heartbeats(at)).is_some();
@@ -273,13 +326,19 @@ impl Plant {
     }
 
     /// As the guide says: the other is off or disconnected. The person may be wrong about the models.
-    fn force(&mut self, at: usize) {
+    fn force(&mut self, at: usize) -> Result<(), &'static str> {
         let (own, other) = (&self.machines[at], &self.machines[1 - at]);
         let is_cut =
             other.seen.is_link_down || other.unplugged.is_some_and(|it| it + DISCONNECTED_FOR <= self.now);
         let is_away = other.running().is_none() || is_cut;
-        if own.connected().is_none() || !(is_away || self.is_linked()) || !self.switch(at, true) {
-            return;
+        if own.connected().is_none() || !(is_away || self.is_linked()) {
+            return Ok(());
+        }
+        if is_away && self.trigger != Trigger::PlcClient && self.defect != Some(Defect::ForcesAtOnce) {
+            self.advance(FORCE_DELAY.div_duration_f32(INTERVAL) as u32)?;
+        }
+        if !self.switch(at, true) {
+            return Ok(());
         }
         // Limit: a person confirms a member that has not heard of a change.
         for (confirmed, runs) in self.confirmed.iter_mut().zip(self.machines[at].runs) {
@@ -289,6 +348,7 @@ impl Plant {
         let other = &mut self.machines[1 - at];
         let is_brief = |since: Instant| other.heard + TIMEOUT <= since && self.now <= since + ABSENCE_MAX;
         other.is_excused |= self.trigger != Trigger::PlcClient && other.paused.is_some_and(is_brief);
+        Ok(())
     }
 
     fn switch(&mut self, at: usize, force: bool) -> bool {
@@ -384,10 +444,11 @@ impl Plant {
                 [0, 1].map(|of| (runs[of].content, if runs[of] == knows[of] { runs[of].counter } else { 0 })),
             ),
             cannot_record: *is_disk_full,
-            connectivity: if self.defect == Some(Defect::IgnoresIsolation) {
-                Connectivity::default()
-            } else {
-                *seen
+            write_error: is_disk_full.then(|| "no space left".to_owned()),
+            connectivity: match self.defect {
+                Some(Defect::IgnoresIsolation) => Connectivity::default(),
+                Some(Defect::IgnoresCamera) => Connectivity { is_camera_down: false, ..*seen },
+                _ => *seen,
             },
             ..Condition::default()
         };
@@ -477,6 +538,8 @@ fn no_part_passes_by_a_replaced_revision_and_the_line_runs_again() {
 fn defects_that_are_put_back_are_found() {
     for (defect, symptom) in [
         (Defect::IgnoresIsolation, "a part passes"),
+        (Defect::IgnoresCamera, "a part passes"),
+        (Defect::ForcesAtOnce, "a part passes"),
         (Defect::ReportsUnconfirmed, "a part passes"),
         (Defect::StoresNothing, "the survivor"),
     ] {

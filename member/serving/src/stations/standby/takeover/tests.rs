@@ -308,3 +308,104 @@ fn member_that_cannot_record_hands_over_only_to_one_that_can() {
     pair.after(300);
     assert_eq!(pair.sides[PRESS].own.failover_obstacle(&pair.conditions[WELD]), None);
 }
+
+#[test]
+fn survivor_outlasts_its_camera_while_a_plc_polls_it() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.is_running[WELD] = false;
+    pair.after(10);
+    pair.conditions[PRESS].connectivity.frames += 1;
+    pair.after(1);
+    (pair.conditions[PRESS].connectivity.is_camera_down, pair.conditions[PRESS].has_plc) = (true, true);
+    assert_eq!(pair.after(600), [true, false]);
+    pair.conditions[PRESS].has_plc = false;
+    assert_eq!(pair.after(110), [false, false]);
+}
+
+#[test]
+fn survivor_pauses_without_its_link_and_resumes_after_at_most_five_seconds() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.is_running[WELD] = false;
+    pair.after(10);
+    for (intervals, resumes) in [(1, true), (50, true), (50, true), (55, false), (1, false)] {
+        pair.conditions[PRESS].connectivity.is_link_down = true;
+        assert!((0..intervals).all(|_| pair.after(1) == [false, false]));
+        pair.conditions[PRESS].connectivity.is_link_down = false;
+        assert_eq!(pair.after(1), [resumes, false], "{intervals}");
+    }
+    assert_eq!(pair.after(100), [false, false]);
+    assert!(pair.causes(PRESS).is_empty());
+}
+
+#[test]
+fn short_loss_of_a_link_makes_no_second_member_active() {
+    for (own, active) in [(PRESS, [false, true]), (WELD, [true, false])] {
+        let mut pair = TestPair::start(Mode::Heartbeat);
+        (pair.is_linked, pair.conditions[own].connectivity.is_link_down) = (false, true);
+        assert_eq!(pair.after(30), active);
+        pair.conditions[own].connectivity.is_link_down = false;
+        assert!((0..20).all(|_| pair.after(1) == active));
+        pair.is_linked = true;
+        assert!((0..50).all(|_| pair.after(1) == active));
+    }
+}
+
+#[test]
+fn only_a_confirmed_member_resumes_after_a_restart_without_its_link() {
+    for is_confirmed in [false, true] {
+        let mut pair = TestPair::start(Mode::Heartbeat);
+        pair.is_running[WELD] = false;
+        pair.after(10);
+        pair.conditions[PRESS].connectivity.is_link_down = true;
+        pair.after(10);
+        if is_confirmed {
+            pair.order(PRESS, Order::Confirm);
+        }
+        pair.after(1);
+        let stored = pair.sides[PRESS].stored();
+        pair.sides[PRESS] = Takeover::new(Mode::Heartbeat, stored.members.clone(), stored, pair.now);
+        assert_eq!(pair.after(100), [is_confirmed, false]);
+    }
+}
+
+#[test]
+fn three_unplanned_switches_are_reported_by_both_for_ten_minutes() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    let flaps = |pair: &TestPair| pair.sides.each_ref().map(Takeover::is_flapping);
+    for own in [PRESS, WELD, PRESS, WELD] {
+        pair.order(own, Order::HandOver);
+        pair.after(20);
+    }
+    for own in [PRESS, WELD, PRESS] {
+        assert_eq!(flaps(&pair), [false; 2]);
+        pair.conditions[own].problem = Some("no camera".to_owned());
+        pair.after(20);
+        pair.conditions[own].problem = None;
+        pair.after(1);
+    }
+    pair.after(5900);
+    assert_eq!(flaps(&pair), [true; 2]);
+    pair.after(100);
+    assert_eq!(flaps(&pair), [false; 2]);
+}
+
+#[test]
+fn standby_that_cannot_write_is_not_ready_but_replaces_a_lost_member() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.conditions[WELD].write_error = Some("no space left".to_owned());
+    pair.after(1);
+    let why = pair.sides[WELD].own.failover_obstacle(&pair.conditions[PRESS]).unwrap();
+    assert!(why.starts_with("it cannot write to its data directory: no space left"), "{why}");
+    pair.is_running[PRESS] = false;
+    assert_eq!(pair.after(10), [false, true]);
+}
+
+#[test]
+fn counts_date_from_the_earlier_start() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    for (starts, since) in [([Some(7), Some(5)], 5), ([Some(7), None], 7)] {
+        [pair.conditions[PRESS].counts_since_ms, pair.conditions[WELD].counts_since_ms] = starts;
+        pair.after(2);
+        assert_eq!(pair.sides[PRESS].counts_since_ms(), Some(since));
+    }
+}
