@@ -42,7 +42,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 66] = files![
+const FILES: [(&str, &str, &[u8]); 67] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -80,6 +80,7 @@ const FILES: [(&str, &str, &[u8]); 66] = files![
     "enlarge.js": SCRIPT,
     "selection.js": SCRIPT,
     "tabs.js": SCRIPT,
+    "stored-key.js": SCRIPT,
     "parts.js": SCRIPT,
     "part.js": SCRIPT,
     "records.js": SCRIPT,

@@ -3,7 +3,8 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { heading, levelOf } from "./health.js";
-import { call, changed, isLoggedIn, link, mayInfer, news } from "./live.js";
+import { call, changed, isLoggedIn, isViewer, link, mayInfer, news } from "./live.js";
+import { loginHint } from "./login.js";
 import { resource } from "./resource.js";
 import { choice, table, trouble } from "./widgets.js";
 import { t, time } from "./words.js";
@@ -38,9 +39,13 @@ let known = "";
 let opened = { id: "" };
 
 /** The feed knows only of jobs since the gateway's start. */
-export const exist = () => news.jobs > 0 || news.diagnostics.some((one) => SUBJECTS.includes(one.about)) || (mayInfer() && resource("any job", Infinity, () => call("jobs.list", { limit: 1 })).data?.results.length > 0);
+export const exist = () => !isBarred() && (news.jobs > 0 || news.diagnostics.some((one) => SUBJECTS.includes(one.about)) || (mayInfer() && resource("any job", Infinity, () => call("jobs.list", { limit: 1 })).data?.results.length > 0));
+
+/** Who may run no model may list no job. */
+const isBarred = () => isViewer() && !mayInfer();
 
 export function view() {
+  if (isBarred()) return [h("div", { class: "title" }, h("h1", null, t.jobs)), loginHint(t.jobsWhy)];
   if (link.isOpen && state() !== known && performance.now() - askedAt > EVERY) look();
   return [
     h("div", { class: "title" }, h("h1", null, t.jobs)),

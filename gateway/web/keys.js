@@ -1,7 +1,7 @@
 /** Keys: the cluster's API keys, created and revoked on the CA host. */
 
 import { h } from "./dom.js";
-import { call, changed, may, news } from "./live.js";
+import { call, changed, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { expire, resource } from "./resource.js";
 import { command, confirmation, confirmButton, focus, formData, state, table, trouble } from "./widgets.js";
@@ -13,13 +13,16 @@ const EVERY = 5000;
 /** Lifetimes to choose from, in days. */
 const DAYS = [1, 30, 90];
 
+/** A day, in seconds. */
+const DAY = 86_400;
+
 /** @type {Record<string, [string, string]>} */
 const STATES = { live: ["good", t.valid], expired: ["idle", t.expired], revoked: ["idle", t.revoked] };
 
 /** @type {Record<string, string>} */
 const ROLES = { client: t.roleClient, viewer: t.roleViewer, operator: t.roleOperator, engineer: t.roleEngineer };
 
-/** @type {{isOpen?: boolean, isBusy?: boolean, created?: {key: string, name: string, expires: number | null}, error?: unknown}} */
+/** @type {{isOpen?: boolean, isBusy?: boolean, role?: string, created?: {key: string, name: string, expires: number | null}, error?: unknown}} */
 let form = {};
 
 /** @typedef {import("./resource.js").Resource} Resource */
@@ -35,7 +38,7 @@ export function view() {
   const keys = list.data?.keys ?? [];
   return [
     h("div", { class: "title" }, heading, h("button", { class: "main", "aria-expanded": String(Boolean(form.isOpen)), onclick: () => setForm({ isOpen: !form.isOpen }) }, t.newKey)),
-    form.isOpen && creation(list),
+    form.isOpen && list.data && creation(list),
     form.created && secret(form.created),
     trouble(form.error ?? list.error),
     keys.length > 0 ? table(t.keys, [t.name, t.state, t.models, t.rights, t.expires, ""], keys.map((/** @type {any} */ one) => row(one, list))) : list.data && h("div", { class: "empty" }, h("p", null, t.noKeys)),
@@ -56,27 +59,36 @@ function elsewhere(hosts) {
 
 /** @param {Resource} list */
 function creation(list) {
+  /** When a key would expire by default, for each role that the caller may give. @type {Record<string, number>} */
+  const ends = list.data.default_expires;
+  const roles = Object.keys(ROLES).filter((one) => one in ends);
+  if (roles.length === 0) return h("div", { key: "creation", class: "empty" }, h("p", null, t.lacksRight), command("lineside keys create --name NAME"));
+  const role = form.role ?? roles[0];
+  const endsWithCaller = ends[role] === news.caller?.expires;
+  const lifetimes = DAYS.filter((days) => now() / 1000 + days * DAY < ends[role]);
+  const onchange = (/** @type {Event} */ { target }) => setForm({ ...form, role: /** @type {HTMLSelectElement} */ (target).value });
   return h(
     "form",
     { key: "creation", class: "panel row", onsubmit: (/** @type {SubmitEvent} */ event) => create(formData(event), list) },
     h("label", null, t.name, h("input", { name: "name", required: true, maxlength: 48, autocomplete: "off", spellcheck: "false", mount: focus })),
-    h("label", null, t.joinWhat, h("select", { name: "role" }, Object.entries(ROLES).map(([value, text]) => (value !== "engineer" || may("stations.manage")) && h("option", { value }, text)))),
+    h("label", null, t.joinWhat, h("select", { name: "role", onchange }, roles.map((value) => h("option", { value }, ROLES[value])))),
     h("label", null, t.models, h("input", { name: "models", placeholder: news.caller?.models.join(", "), autocomplete: "off", spellcheck: "false" })),
-    h("label", null, t.validFor, h("select", { name: "days" }, h("option", { value: "" }, t.upToAYear), DAYS.map((days) => h("option", { value: String(days) }, t.days(days))))),
+    h("label", null, t.validFor, h("select", { name: "days" }, h("option", { value: "" }, endsWithCaller ? t.untilTime(dateTime(ends[role] * 1000)) : t.oneYear), lifetimes.map((days) => h("option", { value: String(days) }, t.days(days))))),
     h("button", { class: "main", disabled: form.isBusy }, t.createKey),
     h("p", { class: "small" }, t.keyRolesWhy),
+    endsWithCaller && h("p", { class: "small" }, t.keyEndsWithYours, " ", h("code", null, `lineside keys create --name NAME --role ${role}`)),
   );
 }
 
 /** @param {Record<string, string>} fields @param {Resource} list */
 async function create({ name, role, models, days }, list) {
-  setForm({ isOpen: true, isBusy: true });
+  setForm({ isOpen: true, role, isBusy: true });
   const scope = models.split(/[\s,]+/).filter(Boolean);
   try {
-    setForm({ created: await call("keys.create", { name, role, ...(scope.length > 0 && { models: scope }), ...(days && { expires_in_s: Number(days) * 86_400 }) }) });
+    setForm({ created: await call("keys.create", { name, role, ...(scope.length > 0 && { models: scope }), ...(days && { expires_in_s: Number(days) * DAY }) }) });
     expire(list);
   } catch (error) {
-    setForm({ isOpen: true, error });
+    setForm({ isOpen: true, role, error });
   }
 }
 

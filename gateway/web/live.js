@@ -1,6 +1,7 @@
 /** What the gateway tells: one WebSocket for news and calls, and requests by HTTP. */
 
 import { withRetries } from "./retry.js";
+import { deleteKey, readKey, writeKey } from "./stored-key.js";
 
 /**
  * @typedef {{node: string, name: string, address: string, state: string, role?: string, seen_ms_ago: number,
@@ -19,7 +20,7 @@ import { withRetries } from "./retry.js";
  * @typedef {{used: number, total: number}} Space
  * @typedef {{node: string, cores?: number, cpu?: number, memory?: Space, disk?: Space, rate?: number, share?: number}} Usage
  * @typedef {{node: string, losses: {what: string, remedy: string}[]}} Losses
- * @typedef {{logged_in: boolean, name?: string, id?: string, models: string[], may: string[],
+ * @typedef {{logged_in: boolean, kind: string, role?: string | null, expires?: number | null, name?: string, id?: string, models: string[], may: string[],
  *   keys?: {here: boolean, hosts?: {name: string, http?: string}[]}}} Caller
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
@@ -66,14 +67,23 @@ export const ROOT = location.origin + PREFIX;
 
 const KEY = `lineside${PREFIX}.key`;
 
+/** Marks a tab that reloads because the gateway has rejected its key. */
+const REJECTED = `lineside${PREFIX}.rejected`;
+
 /** Pauses before the next try to connect, in milliseconds. */
 const RETRY = [200, 500, 1000, 2000, 4000];
 
-/** News come every second: after so much silence the gateway is asked whether it is there, in milliseconds. */
-const SILENCE = 5_000;
+/**
+ * News come every second. After so much silence the gateway is probed, and after as much again nothing counts as current,
+ * in milliseconds. A verdict must be grey within 3 s.
+ */
+const SILENCE = 1250;
 
-/** After so much, the connection counts as lost: a machine without power says no goodbye. */
-const SILENCE_MAX = 10_000;
+/** After so much more, the connection is given up: a machine without power says no goodbye. */
+const HANG_UP = 7500;
+
+/** The timeout of the request that finds out why there is no connection, in milliseconds. */
+const DIAGNOSIS_TIMEOUT = 5000;
 
 /**
  * What is known now: `membersAt` is when the members were like this; `requests` and `jobs` are other numbers whenever there
@@ -91,9 +101,13 @@ function nothingYet() {
 /** How the connection is. */
 export const link = {
   isOpen: false,
-  /** Since when it is not, in milliseconds. */
+  /** Since when it is closed or silent, in milliseconds. */
   lost: 0,
   needsKey: false,
+  /** Whether the gateway has rejected the last key. */
+  isRejected: sessionStorage.getItem(REJECTED) !== null,
+  /** Whether the browser has refused to store a viewer's key. */
+  hasStoreFailed: false,
   /** What keeps the page from a gateway that responds. @type {"" | "name" | "host" | "socket"} */
   blocked: "",
   /** Tries to connect since it was open last. */
@@ -101,6 +115,7 @@ export const link = {
   /** How often it was opened: answers of an earlier connection may be those of another gateway. */
   opened: 0,
 };
+sessionStorage.removeItem(REJECTED);
 
 /** @type {(() => void)[]} */
 const listeners = [];
@@ -110,8 +125,8 @@ const waiting = new Map();
 let socket = null;
 let calls = 0;
 let retry = 0;
-/** When something came last. */
-let heardAt = 0;
+/** The timer of `watchSilence`. */
+let silence = 0;
 /** Whether the origin check has passed since the last WebSocket opened. */
 let isOriginAllowed = false;
 
@@ -129,11 +144,20 @@ export function key() {
   return sessionStorage.getItem(KEY) ?? "";
 }
 
+/** The viewer's key that the browser has kept, if any. */
+export const storedKey = () => readKey(KEY);
+
+/** Removes this tab's key from what outlives the tab. */
+export const unstoreKey = () => deleteKey(KEY, key());
+
+/** Only a viewer's key outlives the browser, since it can change nothing. A login would end with its gateway anyway. */
+export const isStorable = () => news.caller?.kind === "key" && news.caller.role === "viewer";
+
 /** @param {string} key */
 export function logIn(key) {
   if (key) sessionStorage.setItem(KEY, key);
   else sessionStorage.removeItem(KEY);
-  news.may = [];
+  Object.assign(news, { may: [], caller: null });
   link.needsKey = false;
   connect();
 }
@@ -147,6 +171,7 @@ export function now() {
 /** Gives up the connection, and what was asked on it. */
 function hangUp() {
   clearTimeout(retry);
+  clearTimeout(silence);
   socket?.close();
   socket = null;
   link.isOpen = false;
@@ -161,7 +186,7 @@ export function connect() {
   const protocols = ["jsonrpc-2.0", ...(key() ? ["lineside-key." + key()] : [])];
   const own = new WebSocket(address, protocols);
   socket = own;
-  heardAt = performance.now();
+  silence = window.setTimeout(lose, 2 * SILENCE + HANG_UP);
   // One that was given up may still speak.
   own.onopen = () => own === socket && begin();
   own.onmessage = ({ data }) => own === socket && receive(JSON.parse(data));
@@ -184,11 +209,22 @@ function lose() {
   changed();
 }
 
-/** Finds out whether a silent connection is one. To be called every second. */
-export function watch() {
-  const silence = performance.now() - heardAt;
-  if (socket && silence > SILENCE_MAX) lose();
-  else if (link.isOpen && silence > SILENCE && waiting.size === 0) call("health").catch(() => {});
+/** Starts anew with each message. Only an unanswered probe counts, so a browser that was itself stalled raises no alarm. */
+function watchSilence() {
+  const heardAt = now();
+  /** @param {number} ms @param {() => void} step */
+  const after = (ms, step) => {
+    clearTimeout(silence);
+    silence = window.setTimeout(step, ms);
+  };
+  after(SILENCE, () => {
+    callOnce("health").catch(() => {});
+    after(SILENCE, () => {
+      link.lost ||= heardAt;
+      changed();
+      after(HANG_UP, lose);
+    });
+  });
 }
 
 /** A browser does not say why it got no WebSocket: a request does. */
@@ -197,27 +233,34 @@ async function again() {
     // Only a POST meets the origin check. It comes second, or each visit without a key would be among the recent errors.
     const isPost = link.tries > 1;
     const request = isPost ? { method: "POST", body: '{"jsonrpc":"2.0","id":0,"method":"health"}' } : {};
-    const answer = await fetch(ROOT + (isPost ? "/rpc" : "/v2"), { ...request, headers: keyHeader(key()), cache: "no-store", signal: AbortSignal.timeout(SILENCE) });
+    const answer = await fetch(ROOT + (isPost ? "/rpc" : "/v2"), { ...request, headers: keyHeader(key()), cache: "no-store", signal: AbortSignal.timeout(DIAGNOSIS_TIMEOUT) });
     const text = await answer.text();
     // Somebody has logged in meanwhile.
     if (socket) return;
     // A request that took the last of its quota leaves none for the WebSocket, which is no proxy's fault.
     if (isPost) diagnose(answer.ok && /;r=0;/.test(answer.headers.get("ratelimit") ?? "") ? 429 : answer.status, text);
-    if (answer.status === 401) {
-      // The key is over, and the gateway may need none.
-      if (key() && (await fetch(`${ROOT}/v2`, { cache: "no-store" })).ok) {
-        sessionStorage.removeItem(KEY);
-        return location.reload();
-      }
+    if (answer.status === 401 && !key()) {
       link.needsKey = true;
       changed();
       return;
     }
+    // A proxy's own 401 says nothing about the key.
+    if (answer.status === 401 && text.includes("UNAUTHENTICATED")) return await dropKey();
   } catch {
     // The gateway is not there: try on.
     diagnose(0, "");
   }
   connect();
+}
+
+/** Forgets a key that the gateway has rejected. The reload drops all that the key let the page see. */
+async function dropKey() {
+  await unstoreKey();
+  // Somebody has logged in meanwhile.
+  if (socket) return;
+  sessionStorage.removeItem(KEY);
+  sessionStorage.setItem(REJECTED, "");
+  location.reload();
 }
 
 /** Finds out from the response to a POST what blocks the WebSocket. @param {number} status @param {string} text */
@@ -230,17 +273,18 @@ function diagnose(status, text) {
 
 /** @param {any} message */
 function receive(message) {
-  heardAt = performance.now();
+  watchSilence();
   if (message.method === "$/subscription") {
     const { result, seq } = message.params;
     // The subscription has ended, as one does whose key has.
     if (!result) return lose();
     if (seq === 0) {
       // What another key let the page see goes with it.
-      Object.assign(news, nothingYet());
-      Object.assign(link, { lost: 0, needsKey: false, tries: 0, opened: link.opened + 1 });
+      Object.assign(news, nothingYet(), { caller: news.caller });
+      Object.assign(link, { needsKey: false, isRejected: false, tries: 0, opened: link.opened + 1 });
       identify();
     }
+    link.lost = 0;
     clockAhead = Date.now() - result.at;
     const { activity, ...others } = result;
     Object.assign(news, others);
@@ -261,7 +305,12 @@ function receive(message) {
 }
 
 async function identify() {
-  news.caller = await call("auth.whoami").catch(() => null);
+  const own = socket;
+  const caller = await call("auth.whoami").catch(() => null);
+  // It may describe another key.
+  if (own !== socket) return;
+  news.caller = caller;
+  link.hasStoreFailed = isStorable() && (await writeKey(KEY, key()).then(() => false, () => true));
   changed();
 }
 
@@ -306,6 +355,9 @@ export const isLoggedIn = () => Boolean(key() || news.caller?.logged_in);
 
 /** Whether the caller has this right. No change is offered without a login, even where the gateway would allow it. @param {string} method */
 export const may = (method) => isLoggedIn() && news.may.includes(method);
+
+/** Whether the caller is logged in and may manage nothing. Others are also offered what explains how to get a right. */
+export const isViewer = () => isLoggedIn() && news.may.every((method) => method === "records");
 
 /** The feed names only the rights to manage. */
 export const mayInfer = () => Boolean(news.caller?.may.includes("infer"));

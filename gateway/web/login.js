@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { PREFIX, ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
+import { PREFIX, ask, call, changed, connect, isLoggedIn, isStorable, key, link, logIn, news, unstoreKey } from "./live.js";
 import { pause } from "./retry.js";
 import { tellTabs } from "./tabs.js";
 import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
@@ -62,7 +62,7 @@ export function loginDialog() {
       "form",
       { onsubmit: submitKey },
       h("h2", { id: "login-title" }, t.logIn),
-      trouble(linkError) ?? h("p", null, link.needsKey ? (key() ? t.keyRefused : t.needsKey) : t.loginWhy),
+      trouble(linkError) ?? h("p", null, link.needsKey ? (link.isRejected ? t.keyRefused : t.needsKey) : t.loginWhy),
       h("div", { key: "link" }, h("p", { class: "small" }, t.loginCommand), command("lineside login"), h("p", { class: "small" }, t.engineerLogin), command(ENGINEER_LOGIN)),
       h("label", { key: "key" }, t.apiKey, input),
       h("p", { class: "small" }, t.keyPlace),
@@ -94,6 +94,8 @@ function submitKey(event) {
 
 /** Ends the session at the gateway. */
 async function logOut() {
+  // A panel's key has no session, and must be gone even if the gateway is.
+  if (isStorable()) return forgetKey();
   // A session's end may close its connection before the response.
   const ended = call("auth.logout").then(() => true, () => ask("/v2").then(() => false, ({ status }) => status === 401));
   if (await Promise.race([ended, pause(LOGOUT_TIMEOUT)])) return forgetKey();
@@ -103,8 +105,12 @@ async function logOut() {
 
 export const logoutFailure = () => hasLogoutFailed && h("p", { key: "logout", class: "notice", role: "alert" }, shape("warn"), " ", t.logoutFailed, " ", h("button", { class: "link", onclick: forgetKey }, t.forgetKey));
 
+export const storeFailure = () => link.hasStoreFailed && h("p", { key: "store", class: "notice", role: "alert" }, shape("warn"), " ", t.keyNotStored);
+
 /** The reload drops all that the key let the page see. */
-function forgetKey() {
+async function forgetKey() {
+  // First, or a tab that reloads would find it again.
+  await unstoreKey();
   tellTabs({ ended: key() });
   // Drafts name cameras and PLCs. What another application on this host has stored stays.
   for (const name of Object.keys(localStorage)) if (name.startsWith(DRAFTS)) localStorage.removeItem(name);
@@ -112,11 +118,14 @@ function forgetKey() {
   location.reload();
 }
 
-/** Takes a link's secret from the fragment, which no server or log sees: a code of `lineside login`, or the key of `lineside up`. */
+/**
+ * Takes a link's secret from the fragment, which no server or log sees: a code of `lineside login`, or a key. It may follow a
+ * view, as in `#stations/press-1?login=KEY`.
+ */
 export function takeLogin() {
-  const [, kind, secret] = /^#(login|code)=([\w-]+)$/.exec(location.hash) ?? [];
+  const [, view = "", kind, secret] = /^(?:#|(#.+)[?&])(login|code)=([\w-]+)$/.exec(location.hash) ?? [];
   if (!kind) return false;
-  history.replaceState(null, "", location.pathname + location.search);
+  history.replaceState(null, "", location.pathname + location.search + view);
   if (kind === "login") logInEverywhere(secret);
   else redeem(secret);
   return true;

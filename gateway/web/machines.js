@@ -3,7 +3,7 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { findings, isPresent, labelOf, machineState } from "./health.js";
-import { call, changed, isLoggedIn, may, news, now } from "./live.js";
+import { call, changed, isLoggedIn, isViewer, may, news, now } from "./live.js";
 import { command, confirmButton, confirmation, facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
 
@@ -31,7 +31,7 @@ export function view() {
       "div",
       { class: "title" },
       h("h1", null, present < rows.length ? t.machinesRunning(present, rows.length) : t.machineCount(present)),
-      isLoggedIn() && h("button", { class: "main", "aria-expanded": String(joining.isOpen), onclick: openJoining }, t.addMachine),
+      isLoggedIn() && !isViewer() && h("button", { class: "main", "aria-expanded": String(joining.isOpen), onclick: openJoining }, t.addMachine),
     ),
     joining.isOpen && joinPanel(rows),
     h("ul", { class: "map" }, ...[...rows].sort(byPresence).map(machine)),

@@ -7,8 +7,8 @@ import { isPresent, machineState } from "./health.js";
 import * as jobs from "./jobs.js";
 import * as keys from "./keys.js";
 import { sweepLiveImage } from "./live-image.js";
-import { changed, connect, key, link, logIn, may, news, now, onNews, watch } from "./live.js";
-import { account, loginDialog, logoutFailure, takeLogin } from "./login.js";
+import { changed, connect, key, link, logIn, may, news, now, onNews, storedKey } from "./live.js";
+import { account, loginDialog, logoutFailure, storeFailure, takeLogin } from "./login.js";
 import * as machines from "./machines.js";
 import * as models from "./models.js";
 import * as overview from "./overview.js";
@@ -87,6 +87,7 @@ function draw() {
     // The overview says it itself.
     link.lost > 0 && !["overview", WALL].includes(name) && h("p", { key: "lost", class: "lost", role: "alert" }, shape("bad"), " ", worst.what, overview.otherGateways()),
     logoutFailure(),
+    storeFailure(),
     h("main", { key: `content ${name}`, id: "content", tabindex: "-1", class: name }, isWall ? overview.view(true) : VIEWS[name].view(rest, query)),
     isWall && h("footer", { key: "wall" }, ...wallFooter()),
     !isWall && h("footer", { key: "footer" }, ...footer()),
@@ -210,10 +211,7 @@ addEventListener("fullscreenchange", () => {
   if (!document.fullscreenElement && route().name === WALL) location.hash = "overview";
 });
 // Times go on without news.
-setInterval(() => {
-  watch();
-  changed();
-}, 1000);
+setInterval(changed, 1000);
 /** @param {string} shared */
 function takeShared(shared) {
   logIn(shared);
@@ -222,5 +220,5 @@ function takeShared(shared) {
 }
 // A link connects by itself, and so does a key from another tab.
 const [hasLink, hadKey] = [takeLogin(), Boolean(key())];
-shareLogin(key, takeShared).then(() => !hasLink && (hadKey || !key()) && connect());
+Promise.all([storedKey(), shareLogin(key, takeShared)]).then(([stored]) => !hasLink && (hadKey ? connect() : key() || logIn(stored)));
 draw();

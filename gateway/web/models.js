@@ -4,7 +4,7 @@ import { shape } from "./chart.js";
 import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
 import { byName, isPresent, modelState, serves } from "./health.js";
-import { call, changed, link, may, news } from "./live.js";
+import { call, changed, link, may, mayInfer, news } from "./live.js";
 import { recipeSummary, recipesUsing } from "./recipes.js";
 import { report } from "./report.js";
 import { resource } from "./resource.js";
@@ -119,7 +119,7 @@ function details(name, versions) {
     trouble(shown.changes),
     trouble(error),
     trend(name, versions.some((model) => model.tasks?.includes("predict"))),
-    info && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
+    info && mayInfer() && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
     info && teachingReport(info) && reportPanel(info),
     h("section", { key: "versions", class: "panel versions" }, h("h3", null, t.versions), versionTable(name), may("repository.push") && uploader(name)),
     h("section", { key: "about", class: "panel about" }, about(name)),

@@ -4,7 +4,7 @@ import { kindOf } from "./alarms.js";
 import { bars, fitted, shape } from "./chart.js";
 import { h } from "./dom.js";
 import { byName, findings, isPresent, modelState, total } from "./health.js";
-import { call, changed, key, link, may, news, now } from "./live.js";
+import { call, changed, isViewer, link, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { changeModel } from "./models.js";
 import { pathView } from "./path.js";
@@ -59,7 +59,7 @@ let loading = {};
 
 /** What somebody has to know. @returns {import("./health.js").Finding[]} */
 export function troubles() {
-  if (link.needsKey) return [{ level: "warn", what: key() ? t.keyRefused : t.needsKey }];
+  if (link.needsKey) return [{ level: "warn", what: link.isRejected ? t.keyRefused : t.needsKey }];
   if (link.blocked) return [{ level: "bad", what: t.blocked[link.blocked], why: t.blockedWhy[link.blocked], command: UNBLOCKS[link.blocked] }];
   if (link.lost) return [{ level: "bad", what: t.gatewayLost(words.exact(link.lost)), why: t.gatewayLostWhy }];
   return findings(news, words, now());
@@ -100,7 +100,7 @@ export function view(isWall) {
     !isWall && !link.lost && (models.size > 0 || found.length > 0) && pathView(),
     idle.length > 0 && h("div", { key: "idle", class: "idle-row" }, h("h2", null, t.idle), h("ul", { "aria-label": t.idle }, idle.map(chip))),
     // A cluster that is busy with other work needs no such offer.
-    news.members && !isWall && !hasStations() && busy.length === 0 && stationOffer(),
+    news.members && !isWall && !isViewer() && !hasStations() && busy.length === 0 && stationOffer(),
     models.size === 0 && news.members && !isWall && h("section", { key: "start", class: "panel start" }, h("h2", null, t.noModels), may("repository.push") ? [uploader(""), samplesOffer()] : loginHint(t.uploadNeedsLogin)),
   ];
 }
@@ -280,7 +280,7 @@ function lastNok(source) {
   /** @type {import("./records.js").PartRecord[]} */
   const records = data.records;
   return [
-    h("p", { class: "small last" }, h("span", null, records.length > 0 ? t.lastNok : data.recording ? t.noNok : t.recordingOff), h("a", { href: partsLink(source) }, data.recording ? t.showParts : t.switchRecordingOn)),
+    h("p", { class: "small last" }, h("span", null, records.length > 0 ? t.lastNok : data.recording ? t.noNok : t.recordingOff), (data.recording || !isViewer()) && h("a", { href: partsLink(source) }, data.recording ? t.showParts : t.switchRecordingOn)),
     unreachable(data.unreachable),
     records.length > 0 && h("div", { class: "gallery" }, records.map((record) => tile(record, filters, true))),
   ];

@@ -121,7 +121,7 @@ export function tile(record, filters, isNarrow = false, selection, hasMember = f
     { key: id, class: `part ${verdict}`, ...opens(id, filters, selection) },
     h("span", { class: "frame" }, recordImage(record, false)),
     h("span", { class: "line" }, verdictTag(verdict), " ", h("b", { title: cause }, cause)),
-    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", !filters.station && !filters.model && h("span", { class: "wide" }, station ?? model), " ", hasMember && memberTag(member), h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
+    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", !filters.station && !filters.model && h("span", { class: "wide" }, station ?? model), " ", hasMember && memberTag(member), h("span", { class: "number" }, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
   );
 }
 
@@ -131,7 +131,7 @@ export function gallery(records, filters, selection) {
   // Only a station that has switched has parts of two members.
   const hasMember = records.some(({ station, member }) => station && records.some((other) => other.station === station && other.member !== member));
   /** @param {PartRecord} record */
-  const line = ({ id, verdict, time_ms, part, member }) => h("a", { key: id, class: "line", ...opens(id, filters, selection) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", hasMember && memberTag(member), h("span", null, part && `#${part}`));
+  const line = ({ id, verdict, time_ms, part, member }) => h("a", { key: id, class: "line", ...opens(id, filters, selection) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", hasMember && memberTag(member), h("span", { class: "number" }, part && `#${part}`));
   return [
     h("div", { key: "gallery", class: "gallery" }, records.filter((record) => !brief.includes(record)).map((record) => tile(record, filters, false, selection, hasMember))),
     brief.length > 0 && h("section", { key: "brief", class: "brief" }, h("h2", { class: "small" }, t.withoutImage), h("div", { class: "gallery" }, brief.map(line))),

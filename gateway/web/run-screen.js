@@ -21,19 +21,34 @@ const LAG_MAX = 5000;
 /** The part that is shown, and the one whose image is on its way. @type {{shown?: PartRecord, next?: PartRecord}} */
 let parts = {};
 
-/** Changes parts only when the next one's image is there, so that both change together. @param {Station} station @param {PartRecord} [latest] */
-function shownRecord({ name, last }, latest) {
-  const current = (/** @type {PartRecord | undefined} */ one) => (last && one?.station === name && (one.time_ms >= last.time_ms || now() - one.time_ms < LAG_MAX) ? one : undefined);
+/**
+ * Whether the counters have a part. They are one member's, and start anew with the station, while records stay.
+ * A member of an earlier release does not say since when it counts.
+ * @param {Station} station @param {PartRecord} record
+ */
+export const isCounted = ({ member, last, counts_since_ms }, record) => record.member === member && record.time_ms >= (counts_since_ms ?? (last ? 0 : Infinity));
+
+/** Changes parts only when the next one's image is there, so that both change together. @param {Station} station @param {PartRecord | undefined} latest @param {boolean} isHeld */
+function shownRecord({ name, last }, latest, isHeld) {
+  /** @param {PartRecord} one */
+  const fits = (one) => (isHeld ? one.verdict === "nok" : !last || one.time_ms >= last.time_ms || now() - one.time_ms < LAG_MAX);
+  const current = (/** @type {PartRecord | undefined} */ one) => (one?.station === name && fits(one) ? one : undefined);
   const next = current(parts.next) ?? current(latest);
   const isLoading = next && hasImage(next) && imageOf(next.id).loadedAt === 0;
   parts = isLoading ? { shown: current(parts.shown), next } : { shown: next };
   return parts.shown;
 }
 
-/** @param {Station} station @param {{latest?: PartRecord, isLive: boolean, isWell: boolean}} look */
-export function runScreen(station, { latest, isLive, isWell }) {
-  const { counts, last, running, recipes = {}, recipe_details: details = {} } = station;
-  const record = isLive ? undefined : shownRecord(station, latest);
+/**
+ * `records` has the latest part first, or the latest NOK if that `isHeld`. `isKnown`: the gateway responds.
+ * @typedef {{records?: PartRecord[], isLive: boolean, isHeld: boolean, isKnown: boolean, isWell: boolean}} Look
+ */
+
+/** @param {Station} station @param {Look} look */
+export function runScreen(station, look) {
+  const { records, isLive, isHeld } = look;
+  const { counts, counts_since_ms: since, last, running, recipes = {}, recipe_details: details = {} } = station;
+  const record = isLive ? undefined : shownRecord(station, records?.[0], isHeld);
   const recipe = (record ?? last)?.recipe ?? (Object.keys(recipes).length > 0 ? undefined : 0);
   /** @param {string} key @param {string} label */
   const count = (key, label) => h("div", null, h("dt", null, label), h("dd", null, number(counts?.[key] ?? 0)));
@@ -44,7 +59,8 @@ export function runScreen(station, { latest, isLive, isWell }) {
     h(
       "section",
       { key: "state", "aria-label": t.state },
-      !isLive && outcome(station, record, isWell),
+      !isLive && outcome(station, record, look),
+      counts && h("p", { key: "since", class: "small since" }, since ? t.countedSince(exact(since)) : t.countedSinceStart),
       counts && h("dl", { key: "counts", class: "figures" }, count("ok", "OK"), count("nok", "NOK"), count("errors", t.errors), count("missed", t.missed)),
       facts([t.recipe, details[recipe] ? recipeTitle(recipe, details[recipe]) : "–"]),
       station.standby && h("p", { class: "small" }, pairLine(station)),
@@ -61,19 +77,24 @@ function judgedImage(record) {
   return enlargeable("judged", storedImage(id, { ...prediction, region: heat?.region ?? prediction?.region }, true, heat?.url));
 }
 
-/** The verdict of the record whose image is shown, or else the station's last. @param {Station} station @param {PartRecord | undefined} record @param {boolean} isWell */
-function outcome({ last }, record, isWell) {
-  if (!last) return h("div", { key: "outcome", class: "outcome idle" }, h("h2", null, t.noPartYet));
+/** The verdict of the record whose image is shown, or else the station's last. @param {Station} station @param {PartRecord | undefined} shown @param {Look} look */
+function outcome(station, shown, { records, isHeld, isKnown, isWell }) {
+  const last = isHeld ? undefined : station.last;
+  const record = shown ?? (last ? undefined : records?.[0]);
+  if (!record && !last) return h("div", { key: "outcome", class: "outcome idle" }, h("h2", null, isHeld ? (records ? t.noNokRecorded : "–") : station.counts ? t.noPartSinceStart : "–"));
   const { part, time_ms, score: value } = record ?? last;
   const [level, word] = VERDICTS[record?.verdict ?? last.result.toLowerCase()] ?? VERDICTS.none;
-  // From across the hall, green says that the line runs.
-  const tone = level === "good" && !isWell ? "idle" : level;
+  const isEarlier = record && !isCounted(station, record);
+  // From across the hall, a colour says that the verdict is current, and green that the line runs.
+  const tone = !isKnown || isEarlier || (level === "good" && !isWell) ? "idle" : level;
   const why = record ? level !== "good" && causes(record)[0] : last.error?.name;
   return h(
     "div",
     { key: "outcome", class: `outcome ${tone}` },
-    h("h2", null, h("b", null, shape(tone), " ", word), " ", part && t.partNamed(part)),
+    isHeld && h("p", { key: "held", class: "held" }, t.held),
+    h("h2", null, h("b", { class: !["good", "bad"].includes(level) && "long" }, shape(tone), " ", word), " ", part && t.partNamed(part)),
     h("p", null, [exact(time_ms), typeof value === "number" && `${t.score} ${score(value)}`].filter(Boolean).join(" · ")),
     why && h("p", null, why),
+    isEarlier && station.counts && h("p", null, t.notCounted),
   );
 }

@@ -35,7 +35,7 @@ const NAME = /^[A-Za-z0-9][\w.-]{0,47}$/;
 /** @param {string} name Empty for a new station. @param {Record<string, string>} query */
 export function view(name, query) {
   const isHistory = Boolean(name) && query.step === "history";
-  const links = name && h("div", { class: "actions" }, h("a", { class: "button", href: stationLink(name) }, t.showStation), h("a", { class: "button", href: setupLink(name, isHistory ? "" : "history") }, isHistory ? t.change : t.history));
+  const links = name && h("div", { class: "actions" }, h("a", { class: "button", href: stationLink(name) }, t.showStation), may("stations.manage") && h("a", { class: "button", href: setupLink(name, isHistory ? "" : "history") }, isHistory ? t.change : t.history));
   const title = h("div", { key: "title", class: "title" }, h("h1", null, isHistory ? t.historyOf(name) : name ? t.changeStation(name) : t.addStation), links);
   if (!news.at) return title;
   const { here, hosts = [] } = news.caller?.keys ?? {};

@@ -85,7 +85,7 @@ export function imageCheck(station) {
 
 /** @param {Station} station */
 export function timing({ last, deadline_ms, p99_ms, p99_parts = 0 }) {
-  if (!last || !deadline_ms) return panel(t.timing, h("p", { class: "small" }, t.noPartYet));
+  if (!last || !deadline_ms) return panel(t.timing, h("p", { class: "small" }, t.noPartSinceStart));
   /** @type {[string, string, number][]} */
   const spans = [["none", t.imageWait, last.image_wait_ms ?? last.total_ms], ["ok", t.inference, last.inference_ms ?? 0]];
   return panel(

@@ -2,11 +2,11 @@
 
 import { alarmOf, kindOf } from "./alarms.js";
 import { h } from "./dom.js";
-import { call, changed, isLoggedIn, link, may, mayInfer, news } from "./live.js";
+import { call, changed, isLoggedIn, isViewer, link, may, mayInfer, news } from "./live.js";
 import { recipeSummary, recipeTitle } from "./recipes.js";
 import { getRecords, partsLink, queryOf, tile, unreachable, verdictTag } from "./records.js";
 import { expire, resource } from "./resource.js";
-import { runScreen } from "./run-screen.js";
+import { isCounted, runScreen } from "./run-screen.js";
 import { pairLine, standbyPanel } from "./standby.js";
 import { imageCheck, plcState, signals, timing } from "./station-panels.js";
 import { choice, facts, formData, state, table, trouble } from "./widgets.js";
@@ -22,7 +22,7 @@ const PARTS = 6;
  * @typedef {{name: string, member: string, model: string, recipes?: Record<string, string>, running: boolean, trigger: string,
  *   problems: string[], warnings?: string[], takes_calls?: boolean, camera_triggers?: boolean, deadline_ms?: number,
  *   p99_ms?: number | null, p99_parts?: number,
- *   counts?: Record<string, number>, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
+ *   counts?: Record<string, number>, counts_since_ms?: number, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
  *   image_report?: any, region?: number[] | null, missed_defects_unknown?: boolean,
  *   recipe_details?: Record<string, import("./recipes.js").Recipe>, active?: boolean, outdated?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station
  */
@@ -49,9 +49,9 @@ export function view(name, query) {
   /** @type {Station[]} */
   const all = list.data?.stations ?? [];
   const station = all.find((one) => one.name === name);
-  if (station) return page(station, list, ["live", "details"].includes(query.show) ? query.show : "");
+  if (station) return page(station, list, ["nok", "live", "details"].includes(query.show) ? query.show : "");
   return [
-    h("div", { class: "title" }, h("h1", null, t.stations), h("div", { class: "actions" }, h("a", { class: `button${may("stations.manage") ? " main" : ""}`, href: setupLink("") }, t.addStation))),
+    h("div", { class: "title" }, h("h1", null, t.stations), h("div", { class: "actions" }, !isViewer() && h("a", { class: `button${may("stations.manage") ? " main" : ""}`, href: setupLink("") }, t.addStation))),
     trouble(list.error),
     list.data && (name || all.length === 0) && h("div", { class: "empty" }, h("p", null, name ? t.noSuchStation : t.noStations)),
     all.length > 0 && !list.error && table(t.stations, [t.station, t.state, t.model, t.machine, t.lastPart], all.map(row)),
@@ -75,8 +75,13 @@ function row(station) {
 function page(station, list, shown) {
   const { name, problems } = station;
   if (trigger.station !== name) trigger = { station: name };
-  // Their verdicts would stand beside the live image.
-  const parts = may("records") && shown !== "live" ? resource(`last ${name}`, EVERY, (signal) => getRecords("", { station: name, limit: PARTS }, signal)) : undefined;
+  /** @param {string} key @param {import("./records.js").Query} query */
+  const records = (key, query) => (may("records") ? resource(`${key} ${name}`, EVERY, (signal) => getRecords("", { station: name, ...query }, signal)) : undefined);
+  const parts = records("last", { limit: PARTS });
+  const isHeld = shown === "nok";
+  const source = isHeld ? records("held", { verdict: "nok", limit: 1 }) : parts;
+  // Only the records have every NOK: the status has one part a second.
+  const views = /** @type {[string, string][]} */ ([["", t.lastPart], (isHeld || parts?.data?.recording) && ["nok", t.holdNok], ["live", t.liveImage], ["details", t.details]].filter(Boolean));
   const isKnown = !link.lost && !list.error;
   const fault = problems.length > 0 && kindOf(problems) !== "pending" && alarmOf(name, problems, t);
   return [
@@ -85,12 +90,13 @@ function page(station, list, shown) {
       { key: "title", class: "title" },
       h("h1", null, name),
       isKnown && health(station),
-      choice(t.station, [["", t.lastPart], ["live", t.liveImage], ["details", t.details]], shown, (show) => location.replace(stationLink(name) + queryOf({ show }))),
+      choice(t.station, views, shown, (show) => location.replace(stationLink(name) + queryOf({ show }))),
       h("div", { class: "actions" }, may("stations.manage") && [h("a", { class: "button", href: setupLink(name) }, t.change), h("a", { class: "button", href: setupLink(name, "history") }, t.history)], station.takes_calls && triggerForm(station, [list, parts])),
     ),
-    !link.lost && trouble(trigger.error ?? list.error),
-    shown === "details" ? panels(station, list) : [isKnown && fault && h("p", { key: "fault", class: "alarm" }, fault), runScreen(station, { latest: parts?.data?.records[0], isLive: shown === "live", isWell: isKnown && !fault })],
-    parts && lastParts(station, parts),
+    !link.lost && trouble(trigger.error ?? list.error ?? (isHeld && source?.error)),
+    shown === "details" ? panels(station, list) : [isKnown && fault && h("p", { key: "fault", class: "alarm" }, fault), runScreen(station, { records: source?.data?.records, isLive: shown === "live", isHeld, isKnown, isWell: !fault })],
+    // Their verdicts would stand beside the live image.
+    parts && shown !== "live" && lastParts(station, parts),
   ];
 }
 
@@ -123,17 +129,25 @@ function about(station) {
   ];
 }
 
-/** @param {Station} station @param {import("./resource.js").Resource} parts */
-function lastParts({ name: station, standby, last }, { data, error }) {
+/** @param {Station} status @param {import("./resource.js").Resource} parts */
+function lastParts(status, { data, error }) {
+  const { name: station, standby, last, counts } = status;
   /** @type {import("./records.js").PartRecord[]} */
   const records = data?.records ?? [];
+  const uncounted = records.filter((record) => counts && !isCounted(status, record));
+  /** @param {import("./records.js").PartRecord} record */
+  const part = (record) => {
+    const one = tile(record, { station }, true, undefined, Boolean(standby));
+    if (uncounted.includes(record)) one.props.class += " uncounted";
+    return one;
+  };
   return h(
     "section",
     { key: "parts", class: "last-parts" },
-    h("div", { class: "toolbar" }, h("h2", null, t.lastParts), h("a", { href: partsLink({ station }) }, t.showParts)),
+    h("div", { class: "toolbar" }, h("h2", null, t.lastParts), uncounted.length > 0 && h("span", { key: "uncounted", class: "small uncounted" }, t.notCounted), h("a", { href: partsLink({ station }) }, t.showParts)),
     !link.lost && trouble(error),
     unreachable(data?.unreachable),
-    h("div", { class: "gallery" }, records.map((record) => tile(record, { station }, true, undefined, Boolean(standby)))),
+    h("div", { class: "gallery" }, records.map(part)),
     data && records.length === 0 && h("p", { class: "small" }, data.recording ? (last ? t.noParts : t.noPartYet) : t.stationNotRecorded),
   );
 }

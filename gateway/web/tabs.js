@@ -1,4 +1,4 @@
-/** Passes the login between the tabs of one gateway. The key is in no storage that outlives them. */
+/** Passes the login between the tabs of one gateway. */
 
 import { PREFIX } from "./live.js";
 

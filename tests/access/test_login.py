@@ -32,7 +32,7 @@ def test_a_link_works_once_and_at_its_own_gateway_only(press, gate):
     assert gate.post("/v1/login", {"code": code}).status in REJECTED
     assert session["expires"] == pytest.approx(time.time() + 12 * HOUR, abs=60)
     me = User(gate, session["key"]).call("auth.whoami")
-    assert (me["kind"], me["name"], me["logged_in"]) == ("login", "Zoë", True)
+    assert (me["kind"], me["name"], me["logged_in"], me["role"]) == ("login", "Zoë", True, "operator")
     assert me["keys"] == {"here": False, "hosts": [{"name": "press", "http": press.http}]}
     assert not User(press, session["key"]).is_known()
     log = (gate.data_dir.parent / "gate.log").read_text()
@@ -63,6 +63,8 @@ def test_only_a_client_s_key_outlives_the_session_that_creates_it(press):
     assert session.call("keys.create", name="camera")["expires"] > ends + 300 * 24 * HOUR
     assert session.call("keys.create", name="deputy", role="operator")["expires"] == ends
     assert "must expire" in session.error("keys.create", name="deputy", methods=["records"], expires_in_s=13 * HOUR)
+    offered = session.call("keys.list")["default_expires"]
+    assert offered == {"client": pytest.approx(time.time() + 365 * 24 * HOUR, abs=60), "viewer": ends, "operator": ends}
     leaked = press.command("keys", "create", "--name", "leaked", "--role", "operator", "--expires", "never")
     session.call("keys.revoke", id=leaked["id"])
 

@@ -30,7 +30,14 @@ pub(super) fn schemas() -> Value {
         "HistoryEntry": object(&["at_ms", "action", "version", "by"], &json!({
             "at_ms": schema("Count"), "action": text, "version": schema("ModelVersion"), "by": text,
         })),
-        "Keys": object(&["keys"], &json!({"keys": list("Key")})),
+        "Keys": object(&["keys"], &json!({
+            "keys": list("Key"),
+            "default_expires": {
+                "type": "object", "additionalProperties": {"type": "integer"},
+                "description": "For each role that the caller may give a key: when that key would expire without \
+                                expires_in_s, in seconds since 1970.",
+            },
+        })),
         "Key": object(&["id", "name", "models", "methods", "state"], &json!({
             "id": text, "name": text, "models": texts, "methods": texts, "created": seconds, "expires": seconds,
             "rate": or_null("integer"), "burst": or_null("integer"),
@@ -44,7 +51,7 @@ pub(super) fn schemas() -> Value {
         "Caller": object(&["logged_in", "kind", "models", "may", "keys"], &json!({
             "logged_in": flag, "kind": one_of(&["login", "key", "certificate", "anonymous"]),
             "name": or_null("string"), "id": or_null("string"), "expires": seconds, "models": texts, "may": texts,
-            "local_only": flag,
+            "local_only": flag, "role": or_null("string"),
             "keys": object(&["here", "hosts"], &json!({
                 "here": flag,
                 "hosts": {"type": "array", "items": object(&["name"], &json!({"name": text, "http": or_null("string")}))},

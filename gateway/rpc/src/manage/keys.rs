@@ -10,7 +10,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use super::{management, present};
@@ -39,21 +39,35 @@ pub struct RevokeParams {
 }
 
 pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
-    let rows = authority(shard)?.keys().await?;
-    let bounds = shard.shared.auth.delegation(caller);
+    let authority = authority(shard)?;
+    let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
+    let bounds = shard.shared.auth.delegation(caller).with_ca_locked(is_locked);
     let listed = |row: &ApiKeyRow| {
         let (methods, local_only) = split(&row.methods);
         let mut key = json!(row);
         key["methods"] = methods;
         key["local_only"] = local_only.into();
-        let rights = Vec::from_iter(row.methods.iter().filter(|it| *it != API_KEY_LOCAL_ONLY).cloned());
-        key["role"] = json!(AccessRole::of(&rights));
+        key["role"] = json!(role_of(&row.methods));
         let obstacle = bounds.may_revoke(row).err();
         key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
         key["why_not_revocable"] = obstacle.into();
         key
     };
-    Ok(json!({"keys": rows.iter().filter(|row| bounds.sees(row)).map(listed).collect::<Vec<_>>()}))
+    // `create` asks the same function, so a form can offer exactly what it will get.
+    let default_expiry = |role: AccessRole| {
+        let (_, end) = bounds.order(KeyRequest { methods: role.methods(), ..KeyRequest::default() }).ok()?;
+        Some((role.as_str().to_owned(), json!(end)))
+    };
+    let roles = [AccessRole::Client, AccessRole::Viewer, AccessRole::Operator, AccessRole::Engineer];
+    Ok(json!({
+        "keys": rows.iter().filter(|row| bounds.sees(row)).map(listed).collect::<Vec<_>>(),
+        "default_expires": roles.into_iter().filter_map(default_expiry).collect::<Map<_, _>>(),
+    }))
+}
+
+/// The role of a key with these entries, whether or not it is local-only.
+pub(super) fn role_of(entries: &[String]) -> Option<AccessRole> {
+    AccessRole::of(&Vec::from_iter(entries.iter().filter(|entry| *entry != API_KEY_LOCAL_ONLY).cloned()))
 }
 
 pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams) -> Result<Value, Fault> {

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::present;
+use super::{keys::role_of, present};
 use crate::services::Shard;
 
 /// The maximum size of a login body. The route is unauthenticated, even where keys are required.
@@ -70,6 +70,7 @@ pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
         "kind": kind,
         "name": Some(caller.name()).filter(|name| !name.is_empty()),
         "id": key.map(|key| ApiKeyId(*key.id).to_string()),
+        "role": key.and_then(|key| role_of(&key.methods)),
         "expires": key.and_then(|key| key.expires),
         "models": key.map_or_else(|| vec!["*".to_owned()], |key| key.models.clone()),
         "may": shared.auth.rights_of(caller),
