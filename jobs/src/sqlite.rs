@@ -19,7 +19,7 @@ use std::{
     path::Path,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -94,6 +94,7 @@ pub struct SqliteStore {
     file_created_at: UnixMs,
     was_copied: bool,
     results_for: Duration,
+    uses_disk_reserve: Arc<AtomicBool>,
 }
 
 impl SqliteStore {
@@ -114,6 +115,7 @@ impl SqliteStore {
         let reader = Worker::start_reader(table.reader(&file)?)?;
         Ok(Self {
             member,
+            uses_disk_reserve: Arc::clone(&table.uses_disk_reserve),
             table: Worker::start(table)?,
             reader,
             payloads,
@@ -126,6 +128,23 @@ impl SqliteStore {
             was_copied,
             results_for: limits.results_for,
         })
+    }
+
+    /// Leaves the disk's [reserve](lineside_disk::Space::reserve) free, instead of [`Limits::free_percent`].
+    pub fn use_disk_reserve(&self) {
+        self.uses_disk_reserve.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Self::use_disk_reserve`] was called.
+    #[must_use]
+    pub fn uses_disk_reserve(&self) -> bool {
+        self.uses_disk_reserve.load(Ordering::Relaxed)
+    }
+
+    /// Returns the share in use of [`Limits::jobs_max`] or [`Limits::bytes_max`], whichever is larger, in percent.
+    #[must_use]
+    pub fn fill_percent(&self) -> Later<'_, u64> {
+        Box::pin(self.table.call(Durability::Crash, |table| Ok(table.fill_percent())))
     }
 
     /// Allocates a job number. Numbers increase with time, so that new rows are adjacent in the index. Random numbers

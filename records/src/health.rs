@@ -40,6 +40,20 @@ pub struct Health {
     pub problem: Option<String>,
 }
 
+/// How the disk limits the store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Retention {
+    /// The size from which new images replace old ones, whatever `bytes_max` allows.
+    pub capacity: u64,
+    /// Stored images that newer records have replaced since the start.
+    pub images_replaced: u64,
+    /// The age of the OK image that was replaced last. `None` while the disk has room.
+    pub ok_images_kept: Option<Duration>,
+    /// The same for all other images.
+    pub other_images_kept: Option<Duration>,
+}
+
 /// What a problem costs. The worst one is shown.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Severity {
@@ -56,6 +70,7 @@ pub(crate) struct Monitor(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     health: Health,
+    retention: Retention,
     /// By [`Severity`].
     problems: [Option<Problem>; 3],
 }
@@ -77,6 +92,14 @@ impl Monitor {
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Health)) {
         change(&mut lock(&self.0).health);
+    }
+
+    pub(crate) fn retention(&self) -> Retention {
+        lock(&self.0).retention
+    }
+
+    pub(crate) fn update_retention(&self, change: impl FnOnce(&mut Retention)) {
+        change(&mut lock(&self.0).retention);
     }
 
     pub(crate) fn report(&self, severity: Severity, text: &str) {
@@ -101,7 +124,7 @@ impl Monitor {
         let why = match reason {
             NoImage::NotSent | NoImage::NotSampled => return,
             NoImage::DiskSlow => "the disk is too slow; lower `records.ok_image_share`, or use a faster disk",
-            NoImage::DiskFull => "the disk is full; free some space, or lower `records.bytes_max`",
+            NoImage::DiskFull => "the disk is full, and no stored image can make room; free some space",
             NoImage::DiskError => "they cannot be written; check the disk and the directory's permissions",
             NoImage::TooLarge => "one is larger than 64 MiB or an eighth of `records.bytes_max`",
         };

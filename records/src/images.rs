@@ -14,8 +14,6 @@ use std::{
 use crate::ImageInfo;
 
 const RECORDS_PER_DIRECTORY: u64 = 1000;
-/// Images leave this much of the disk free, for the rows and for the member's other files.
-const FREE_BYTES_MIN: u64 = 64 << 20;
 /// The usual block of a file system.
 const BLOCK_BYTES: u64 = 4096;
 
@@ -61,15 +59,15 @@ impl Images {
         !fs::read_dir(&self.root).is_ok_and(|mut entries| entries.next().is_some())
     }
 
+    pub(crate) fn space(&self) -> io::Result<lineside_disk::Space> {
+        lineside_disk::Space::of(&self.root)
+    }
+
     /// Writes a file, and has the kernel begin to store it. See [`Unsynced::sync`] and [`Self::sync_names`].
     pub(crate) fn write(&self, sequence: u64, info: &ImageInfo, image: &[u8]) -> io::Result<Unsynced> {
         let directory = self.directory(sequence / RECORDS_PER_DIRECTORY);
         if !directory.is_dir() {
             lineside_disk::make_private_subdirectory(&directory)?;
-        }
-        let disk = rustix::fs::statvfs(&directory)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN + info.bytes {
-            return Err(io::ErrorKind::StorageFull.into());
         }
         let path = self.path(sequence, info);
         let mut options = OpenOptions::new();
@@ -91,6 +89,11 @@ impl Images {
     pub(crate) fn read(&self, sequence: u64, info: &ImageInfo) -> io::Result<Option<Vec<u8>>> {
         let image = lineside_disk::read(&self.path(sequence, info), info.bytes)?;
         Ok(image.filter(|image| image.len() as u64 == info.bytes))
+    }
+
+    /// Removes the file of a row that no longer names it. After a crash before this, it goes with its row.
+    pub(crate) fn remove(&self, sequence: u64, info: &ImageInfo) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.path(sequence, info)))
     }
 
     /// Removes the files of all records but these. Names that the store does not use are left alone.

@@ -4,8 +4,8 @@
 //! submit ► queue ► writer thread ► images/N/SEQ.EXT, then one commit to records.db ◄ reader threads ◄ search
 //! ```
 //!
-//! [`Store::submit`] never waits. A slow or full disk costs images first, then records, and [`Store::health`] counts
-//! both. `docs/internals/records.md` describes the format.
+//! [`Store::submit`] never waits. A slow disk costs images first, then records, and [`Store::health`] counts both. On a
+//! full disk, new images replace old ones. `docs/internals/records.md` describes the format.
 //!
 //! This crate knows no gateway, no station and no other member.
 
@@ -14,6 +14,7 @@ mod compat;
 mod database;
 mod details;
 mod error;
+mod growth;
 mod health;
 mod id;
 mod images;
@@ -37,7 +38,7 @@ pub use compat::Page;
 pub use database::OpenError;
 pub use details::{Details, InspectionRecord};
 pub use error::StoreError;
-pub use health::Health;
+pub use health::{Health, Retention};
 pub use id::{InvalidRecordId, RecordId};
 pub use record::{Correction, Durations, Failure, ImageInfo, Member, NewRecord, NoImage, Record};
 pub use search::{Filter, PAGE_RECORDS_MAX, RecordPage, Search, in_scope};

@@ -2,7 +2,10 @@
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     thread,
     time::Duration,
 };
@@ -13,7 +16,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     Correction, Details, Health, InspectionRecord, NewRecord, OpenError, Record, RecordId, RecordPage,
-    Search, Series, SeriesQuery, Settings,
+    Retention, Search, Series, SeriesQuery, Settings,
     buffer::ImageBuffer,
     database::{self, Database, DatabaseError, Reader},
     error::StoreError,
@@ -54,6 +57,8 @@ pub(crate) struct Shared {
     pub(crate) images: Images,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) monitor: Monitor,
+    /// See [`Store::set_reserve_percent`].
+    pub(crate) reserve_percent: AtomicU64,
 }
 
 impl Shared {
@@ -93,8 +98,13 @@ impl Store {
         let (database, usage) = Database::open(directory)?;
         let images = Images::new(directory);
         images.create().map_err(unavailable)?;
-        let shared =
-            Arc::new(Shared { member, images, queue: Mutex::default(), monitor: Monitor::default() });
+        let shared = Arc::new(Shared {
+            member,
+            images,
+            queue: Mutex::default(),
+            monitor: Monitor::default(),
+            reserve_percent: AtomicU64::new(0),
+        });
         lock(&shared.queue).settings = settings.clone();
 
         let (reads, waiting) = crossbeam_channel::bounded::<Read>(READS_MAX);
@@ -118,6 +128,11 @@ impl Store {
         if settings.ok_image_share <= 0.0 {
             queue.buffer = ImageBuffer::default();
         }
+    }
+
+    /// Raises the disk's reserve to this share, for a store that needs it on the same disk.
+    pub fn set_reserve_percent(&self, percent: u64) {
+        self.shared.reserve_percent.store(percent, Ordering::Relaxed);
     }
 
     /// Queues a record, whatever [`Settings::models`] says. It never waits: what does not fit is dropped and counted.
@@ -231,6 +246,12 @@ impl Store {
         let health = self.shared.monitor.snapshot(Instant::now());
         let queue = lock(&self.shared.queue);
         Health { bytes_max: queue.settings.bytes_max, queued: health.queued + queue.len() as u64, ..health }
+    }
+
+    /// How the disk limits the store.
+    #[must_use]
+    pub fn retention(&self) -> Retention {
+        self.shared.monitor.retention()
     }
 
     fn own(&self, id: &RecordId) -> Result<RecordId, StoreError> {

@@ -1,5 +1,7 @@
 //! The thread that writes: it commits the queue in batches, and deletes what is over the limits.
 
+mod room;
+
 use std::{
     io,
     sync::Arc,
@@ -14,8 +16,9 @@ use tracing::debug;
 use crate::{
     Correction, ImageInfo, InspectionRecord, NoImage, RecordId, StoreError,
     database::{Database, DatabaseError, Row, Usage},
+    growth::Ceiling,
     health::{Severity, lock},
-    images::Unsynced,
+    images::{Unsynced, size_on_disk},
     queue::Entry,
     retention::{DAY_MS, Reading, StoreClock, millis},
     store::Shared,
@@ -52,6 +55,7 @@ pub(crate) struct Writer {
     shared: Arc<Shared>,
     database: Database,
     usage: Usage,
+    ceiling: Ceiling,
     clock: StoreClock,
     /// A batch whose commit failed. It is tried again, and newer records wait in the queue.
     pending: Vec<Row>,
@@ -67,6 +71,7 @@ impl Writer {
         let writer = Self {
             shared,
             database,
+            ceiling: Ceiling::new(usage.footprint()),
             usage,
             clock,
             pending: Vec::new(),
@@ -74,6 +79,7 @@ impl Writer {
             maintenance_due_ms: 0,
         };
         writer.publish();
+        writer.measure();
         writer
     }
 
@@ -116,12 +122,13 @@ impl Writer {
     fn write_queue(&mut self) {
         let mut left = lock(&self.shared.queue).len();
         while self.commit_pending() && left > 0 {
-            let batch = lock(&self.shared.queue).take_batch();
+            let mut batch = lock(&self.shared.queue).take_batch();
             left = left.saturating_sub(batch.len());
             self.shared.monitor.update(|health| health.queued = batch.len() as u64);
             let bytes = batch.iter().map(|entry| ROW_BYTES + entry.prediction_bytes() + entry.image_bytes());
             self.delete_oldest(bytes.sum::<usize>() as u64);
             self.remove_orphans();
+            self.fit_images(&mut batch);
             self.prepare(batch);
         }
     }
@@ -207,10 +214,15 @@ impl Writer {
     }
 
     /// Writes a record's image from memory to the disk. A failure costs the image, and not the correction.
-    fn store_buffered_image(&self, id: &RecordId) -> Option<ImageInfo> {
+    fn store_buffered_image(&mut self, id: &RecordId) -> Option<ImageInfo> {
         let record = self.check(self.database.get(id, &self.shared.member))??;
         let image = lock(&self.shared.queue).buffer.find(&record)?;
-        let (info, images) = (ImageInfo::of(&image), &self.shared.images);
+        let info = ImageInfo::of(&image);
+        if self.make_room(&[size_on_disk(info.bytes)]) == 0 {
+            self.shared.monitor.image_dropped(NoImage::DiskFull);
+            return None;
+        }
+        let images = &self.shared.images;
         let written = images.write(id.sequence, &info, &image).and_then(Unsynced::sync);
         let named = written.and_then(|()| images.sync_names(&(id.sequence..id.sequence)));
         named.map(|()| info).map_err(|error| self.shared.monitor.image_dropped(reason(&error))).ok()
@@ -220,6 +232,7 @@ impl Writer {
     fn tidy(&mut self) -> bool {
         let has_deleted = self.delete_oldest(0);
         self.remove_orphans();
+        self.measure();
         let now = self.now();
         if now.store_ms >= self.maintenance_due_ms && !has_deleted {
             self.maintenance_due_ms = now.store_ms + MAINTENANCE_INTERVAL_MS;

@@ -7,6 +7,7 @@
 //! | kept for a person, when it is damaged and made anew | [`set_aside`] |
 //! | nobody else's to read | [`check_secret`], [`check_directory`], [`tighten_if_empty`] |
 //! | written beside a runtime that has other things to do | [`FileWorker`] |
+//! | within the budget of its file system | [`Space`] |
 //!
 //! A directory of secrets is its owner's alone: not even who is a member, and since when, is for others to
 //! list. Directories above the one that is asked about are not looked at: who can rename those is root's business.
@@ -19,6 +20,7 @@ mod owner;
 mod private;
 mod program;
 pub mod secret;
+mod space;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -38,6 +40,7 @@ use cut::Step;
 pub use owner::{make_private_subdirectory, open_to_append};
 pub use private::{Unsafe, check_directory, check_secret, tighten_if_empty};
 pub use program::own_program;
+pub use space::Space;
 pub use worker::{FileWorkError, FileWorker};
 
 /// How old an unfinished file is that nobody works on any more: a write takes well under a second.

@@ -162,6 +162,24 @@ impl Jobs {
         Ok(self.store.models().await?.into_iter().map(|(model, _)| model).collect())
     }
 
+    /// Leaves the disk's reserve free, instead of [`JobsConfig::disk_free_percent`].
+    pub fn use_disk_reserve(&self) {
+        self.disk.use_disk_reserve();
+    }
+
+    /// Returns the share of the disk that jobs leave free, or `None` if they leave its reserve.
+    pub fn disk_free_percent(&self) -> Option<u64> {
+        (!self.disk.uses_disk_reserve()).then(|| self.config.load().disk_free_percent.into())
+    }
+
+    /// Returns how full the store is, in percent of its limits.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn fill_percent(&self) -> Result<u64, StoreError> {
+        self.disk.fill_percent().await
+    }
+
     /// Returns a message for each receiver whose webhooks are rejected, keep failing or were given up.
     pub fn failing_webhooks(&self) -> Vec<String> {
         self.webhook_failures().current(Instant::now())

@@ -13,7 +13,10 @@ mod turns;
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -57,6 +60,8 @@ pub(super) struct Table {
     directory: PathBuf,
     member: NodeId,
     limits: Limits,
+    /// Whether the disk's own reserve applies instead of [`Limits::free_percent`].
+    pub(super) uses_disk_reserve: Arc<AtomicBool>,
     used: Usage,
     cursors: turns::Cursors,
     /// The connection's current durability level.
@@ -122,6 +127,7 @@ impl Table {
             directory,
             member,
             limits,
+            uses_disk_reserve: Arc::default(),
             used,
             cursors: turns::Cursors::default(),
             durability: Durability::PowerLoss,
@@ -140,6 +146,7 @@ impl Table {
             directory: self.directory.clone(),
             member: self.member,
             limits: self.limits,
+            uses_disk_reserve: Arc::clone(&self.uses_disk_reserve),
             used: Usage::default(),
             cursors: turns::Cursors::default(),
             durability: self.durability,
@@ -226,12 +233,24 @@ impl Table {
             return Err(StoreError::Full(format!("its {bytes_max} bytes are in use")));
         }
         // If the file system does not report its free space, attempt the write anyway.
-        if let Ok(disk) = rustix::fs::statvfs(&self.directory)
-            && disk.f_bavail.saturating_mul(100) < disk.f_blocks.saturating_mul(free_percent)
-        {
+        let Ok(space) = lineside_disk::Space::of(&self.directory) else { return Ok(()) };
+        if self.uses_disk_reserve.load(Ordering::Relaxed) {
+            if space.available() <= bytes {
+                let reserve = space.reserve >> 20;
+                return Err(StoreError::Full(format!(
+                    "its disk has no room above the reserve of {reserve} MiB"
+                )));
+            }
+        } else if space.free < space.with_reserve_percent(free_percent).reserve {
             return Err(StoreError::Full(format!("less than {free_percent} % of its disk is free")));
         }
         Ok(())
+    }
+
+    /// The share in use of the nearer limit, in percent.
+    pub(super) fn fill_percent(&self) -> u64 {
+        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        percent(self.used.jobs, self.limits.jobs_max).max(percent(self.used.bytes, self.limits.bytes_max))
     }
 
     fn jobs(&self, filter: &str, params: impl Params) -> Result<Vec<Job>, StoreError> {

@@ -96,15 +96,17 @@ impl<'a, 'b> Capture<'a, 'b> {
     }
 
     /// An image is written before its row and deleted after it. So the images from before the snapshot, and those that
-    /// are new right after it, include all of its own, also while the oldest are being deleted.
+    /// are new right after it, include all of its own. The snapshot links the new ones, which may soon be replaced.
     fn records(&mut self) -> Result<()> {
-        let images = self.data_dir.join(IMAGES);
+        let (images, began) = (self.data_dir.join(IMAGES), lineside_wire::wall_clock());
         self.pass = -1;
         self.visit(&images, Path::new(IMAGES))?;
         self.pass = 0;
-        let Some(snapshot) = self.snapshot([RECORDS, IMAGES], Snapshot::of_records)? else {
+        let take = |database: &Path, progress: &Progress| Snapshot::of_records(database, began, progress);
+        let Some(snapshot) = self.snapshot([RECORDS, IMAGES], take)? else {
             return Ok(());
         };
+        self.visit(&snapshot.images(), Path::new(IMAGES))?;
         self.visit(&images, Path::new(IMAGES))?;
         self.visit(&snapshot.file, Path::new(RECORDS))?;
         let missing = snapshot.missing_images(|stem| {
@@ -132,7 +134,7 @@ impl<'a, 'b> Capture<'a, 'b> {
     fn snapshot<T>(
         &mut self,
         names: [&str; 2],
-        take: fn(&Path, &Progress) -> Result<Option<T>>,
+        take: impl FnOnce(&Path, &Progress) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
         let [database, files] = names.map(Path::new);
         let source = self.data_dir.join(database);

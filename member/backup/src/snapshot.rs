@@ -6,7 +6,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use rusqlite::{
@@ -23,9 +23,6 @@ use crate::{
 /// Beside each database: on its disk, and within reach of hard links.
 const DIRECTORY: &str = "snapshot";
 
-/// A snapshot leaves this much of the disk free, twice as much as makes the records drop their images.
-const FREE_BYTES_MIN: u64 = 128 << 20;
-
 /// Pages that are copied between two signs of progress.
 const STEP_PAGES: i32 = 1024;
 
@@ -34,6 +31,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Attempts to link all payloads of one moment. Each has only those to do that are new since the last.
 const LINK_ATTEMPTS: u32 = 8;
+
+/// The coarsest resolution of a directory's modification time.
+const MTIME_STEP: Duration = Duration::from_secs(2);
 
 const PAYLOADS: &str = "SELECT file FROM requests WHERE file IS NOT NULL UNION ALL \
     SELECT file FROM answers WHERE file IS NOT NULL UNION ALL SELECT file FROM documents WHERE file IS NOT NULL";
@@ -57,10 +57,24 @@ pub fn check_database(file: &Path, progress: &Progress) -> Result<()> {
     if found == "ok" { Ok(()) } else { Err(corrupt().into()) }
 }
 
+/// Reads in an open transaction, which from then on sees no later commit.
+fn fix_moment(db: &Connection) -> rusqlite::Result<()> {
+    db.query_row("SELECT count(*) FROM sqlite_schema", (), |_| Ok(()))
+}
+
 impl Snapshot {
-    /// Copies the records' database; `None` if there is none.
-    pub(crate) fn of_records(database: &Path, progress: &Progress) -> Result<Option<Self>> {
+    /// Copies the records' database, and links the images that are new `since`. `None` if there is no database.
+    pub(crate) fn of_records(
+        database: &Path,
+        since: SystemTime,
+        progress: &Progress,
+    ) -> Result<Option<Self>> {
         let Some((snapshot, db)) = Self::begin(database)? else { return Ok(None) };
+        // On a full disk, the next part may replace an OK image. It escapes both passes only if it lives between them.
+        let images = database.with_file_name("images");
+        snapshot.link_images(&images, since, progress);
+        fix_moment(&db)?;
+        snapshot.link_images(&images, since, progress);
         snapshot.copy(&db, progress)?;
         drop(db);
         check_database(&snapshot.file, progress)?;
@@ -89,6 +103,11 @@ impl Snapshot {
         self.scratch.path().join("payloads")
     }
 
+    /// The linked images, in their directories.
+    pub(crate) fn images(&self) -> PathBuf {
+        self.scratch.path().join("images")
+    }
+
     /// Counts the records with an image for which `has_image` is false. It gets the path without an extension.
     pub(crate) fn missing_images(&self, has_image: impl Fn(&str) -> Result<bool>) -> Result<u64> {
         let db = Connection::open(&self.file)?;
@@ -108,9 +127,10 @@ impl Snapshot {
             return Ok(None);
         }
         let scratch = Scratch::new(database.with_file_name(DIRECTORY))?;
-        let disk = rustix::fs::statvfs(scratch.path()).at(database)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes + FREE_BYTES_MIN {
-            let why = format!("its snapshot needs {} MiB of free space", (bytes + FREE_BYTES_MIN) >> 20);
+        let space = lineside_disk::Space::of(scratch.path()).at(database)?;
+        if space.available() < bytes {
+            let why =
+                format!("its snapshot needs {} MiB of free space", (bytes + space.reserve).div_ceil(1 << 20));
             let error = io::Error::new(io::ErrorKind::StorageFull, why);
             return Err(BackupError::Io { path: database.to_owned(), error });
         }
@@ -122,8 +142,8 @@ impl Snapshot {
 
     /// Copies page by page, which keeps each in its place: the next backup finds most chunks unchanged.
     fn copy(&self, db: &Connection, progress: &Progress) -> Result<()> {
-        // Without a read of its own, each step would see a later moment and start again.
-        db.query_row("SELECT count(*) FROM sqlite_schema", (), |_| Ok(()))?;
+        // Otherwise each step would see a later moment, and start again.
+        fix_moment(db)?;
         let mut copy = Connection::open(&self.file)?;
         copy.pragma_update_and_check(None, "journal_mode", "OFF", |_| Ok(()))?;
         copy.pragma_update(None, "synchronous", "OFF")?;
@@ -134,6 +154,24 @@ impl Snapshot {
                 StepResult::More => progress.advance(0),
                 _ => return Err(BackupError::Busy),
             }
+        }
+    }
+
+    /// Links the files of the directories that have changed `since`. A failure shows in [`Self::missing_images`].
+    fn link_images(&self, images: &Path, since: SystemTime, progress: &Progress) {
+        let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+        let has_changed = |entry: &fs::DirEntry| {
+            entry.metadata().and_then(|metadata| metadata.modified()).is_ok_and(|at| at + MTIME_STEP >= since)
+        };
+        for directory in entries(images).filter(has_changed) {
+            let links = self.images().join(directory.file_name());
+            for file in entries(&directory.path()) {
+                drop(
+                    fs::create_dir_all(&links)
+                        .and_then(|()| fs::hard_link(file.path(), links.join(file.file_name()))),
+                );
+            }
+            progress.advance(0);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
-use lineside_gateway::access_log::Sink;
+use lineside_gateway::{JobsConfig, access_log::Sink};
 
 use crate::{loaded::LoadedConfig, sections::Config, units::Size};
 
@@ -44,6 +44,12 @@ impl Settings {
             AccessLog::File => Some(Sink::File(self.config.data_dir().join("access.jsonl"))),
             AccessLog::Stdout => Some(Sink::Stdout),
         }
+    }
+
+    /// Returns whether `jobs.disk_free_percent` is set, by a source of settings or by a program.
+    pub fn has_disk_free_percent(&self) -> bool {
+        self.origins.contains_key("jobs.disk_free_percent")
+            || self.config.jobs.disk_free_percent != JobsConfig::default().disk_free_percent
     }
 }
 

@@ -23,7 +23,7 @@ const HEAD: &str = "\
 ";
 
 /// Keys that mean more if they are set, even to their default. They are written as comments unless they are.
-const SIGNIFICANT_IF_SET: [&str; 2] = ["gateway.deadline", "gateway.deadline_max"];
+const SIGNIFICANT_IF_SET: [&str; 3] = ["gateway.deadline", "gateway.deadline_max", "jobs.disk_free_percent"];
 
 /// How settings are written for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use std::{
 
 use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_wire::{ModelCopy, ModelManifest};
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::{Manifest, OF_VERSION, hash_of};
@@ -31,9 +31,6 @@ const LABEL_BYTES_MAX: u64 = 8 << 20;
 
 /// What the name of an unfinished copy ends in.
 const PART: &str = ".part";
-
-/// What copies leave free of a disk: a twentieth, and never more than this, in bytes.
-const FREE_MAX: u64 = 2 << 30;
 
 /// What a copy is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,9 +172,7 @@ impl Store {
     /// # Errors
     /// The system does not tell.
     pub fn free_bytes(&self) -> io::Result<u64> {
-        let disk = statvfs(&self.directory)?;
-        let kept = (disk.f_blocks.saturating_mul(disk.f_frsize) / 20).min(FREE_MAX);
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(kept))
+        Ok(disk::Space::of(&self.directory)?.available())
     }
 
     /// Deletes a copy. Under another name first: a half is never taken for a whole one.

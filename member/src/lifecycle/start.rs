@@ -174,6 +174,9 @@ fn assemble(
     let sockets = startup.bind(&service, own.book())?;
     if let Some(gateway) = &sockets.gateway {
         gateway.services.shared.access_log.set(settings.access_log_sink());
+        if let Some(jobs) = gateway.services.jobs().filter(|_| !settings.has_disk_free_percent()) {
+            jobs.use_disk_reserve();
+        }
         gateway.services.shared.audit_log.get_or_init(|| pushed.audit_log().clone());
     }
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);

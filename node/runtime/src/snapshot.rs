@@ -12,8 +12,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
+use lineside_disk::Space;
 use rustix::{
-    fs::{FsWord, Mode, OFlags, ioctl_ficlone, open, statfs, statvfs},
+    fs::{FsWord, Mode, OFlags, ioctl_ficlone, open, statfs},
     process::geteuid,
 };
 use tempfile::TempDir;
@@ -27,9 +28,6 @@ const LOCK: &str = "lock";
 
 /// The parent of the snapshots. It is created once the lock is held.
 const FILES: &str = "files";
-
-/// Like replicas, copies leave a twentieth of a disk to records and jobs, but no more than this.
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
@@ -98,11 +96,9 @@ impl Snapshot {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let volume = statvfs(self.directory.path())?;
-        let [size, free] =
-            [volume.f_blocks, volume.f_bavail].map(|blocks| blocks.saturating_mul(volume.f_frsize));
+        let space @ Space { size, free, .. } = Space::of(self.directory.path())?;
         if !self.is_in_memory {
-            return Ok(free.saturating_sub((size / 20).min(RESERVE_BYTES_MAX)));
+            return Ok(space.available());
         }
         // Runs may take half of the memory, and the load that follows takes several times the weights.
         let budget = (total_bytes().unwrap_or(0) / 4).saturating_sub(size.saturating_sub(free));

@@ -6,8 +6,8 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
 use super::{Body, DatabaseError, OpenError, Row, connect, row::to_json, signed, unsigned};
 use crate::{
-    Correction, ImageInfo, InspectionRecord, Member, RecordId, images::size_on_disk, retention::Reading,
-    series::SPANS_MS,
+    Correction, ImageInfo, InspectionRecord, Member, NoImage, RecordId, images::size_on_disk,
+    retention::Reading, series::SPANS_MS,
 };
 
 /// Free pages are given back beyond this size. Less is soon used again.
@@ -19,6 +19,11 @@ const DELETED_MAX: i64 = 4096;
 
 pub(super) const DELETE_ENTRIES: &str = "DELETE FROM entries WHERE (facet, time_ms, sequence) IN \
     (SELECT value, time_ms, sequence FROM records, json_each(facets) WHERE sequence >= ? AND sequence < ?)";
+
+/// The oldest records with an image, of one class: 0 is OK or without a verdict, 1 any other verdict, 2 corrected.
+const OLDEST_IMAGES: &str = "SELECT sequence, time_ms FROM entries WHERE facet IN \
+    (SELECT id FROM facets WHERE label = '' AND has_image \
+     AND iif(corrected, 2, verdict NOT IN ('ok', 'none')) = ?) ORDER BY sequence LIMIT ?";
 
 /// The connection that writes.
 #[derive(Debug)]
@@ -38,6 +43,23 @@ pub(crate) struct Usage {
     pub(crate) saved: Reading,
     /// The oldest record's time, and when it was written.
     pub(crate) oldest: Option<Reading>,
+}
+
+impl Usage {
+    /// The room that the store needs on its disk, with that of a backup's snapshot.
+    pub(crate) const fn footprint(&self) -> u64 {
+        self.image_bytes + 2 * self.row_bytes
+    }
+}
+
+/// An image that its row no longer names.
+#[derive(Debug)]
+pub(crate) struct DetachedImage {
+    pub(crate) sequence: u64,
+    pub(crate) info: ImageInfo,
+    /// When it was written.
+    pub(crate) store_ms: u64,
+    pub(crate) is_ok: bool,
 }
 
 /// The ids of the facets that one transaction has used, by label, model, version, station, verdict, image, correction.
@@ -134,14 +156,55 @@ impl Database {
             transaction.execute("UPDATE state SET image_bytes = image_bytes + ?", [bytes])?;
             (row.body.image, row.body.no_image) = (Some(image), None);
         }
-        transaction.execute(DELETE_ENTRIES, [row.sequence, row.sequence + 1].map(signed))?;
-        let facets = add_entries(&transaction, &row, &mut FacetIds::new())?;
-        transaction.execute(
-            "UPDATE records SET facets = ?, body = ? WHERE sequence = ?",
-            (to_json(&facets)?, to_json(&row.body)?, signed(row.sequence)),
-        )?;
+        rewrite(&transaction, &row)?;
         transaction.commit()?;
         Ok(Some(row.into_record(member)?))
+    }
+
+    /// Takes the oldest images of the least important class out of their rows: at least `needed` bytes if it has them,
+    /// and at most `ahead` more in further images. The caller removes the files.
+    pub(crate) fn detach_images(
+        &mut self,
+        needed: u64,
+        ahead: u64,
+    ) -> Result<Vec<DetachedImage>, DatabaseError> {
+        let transaction = self.db.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        let (mut detached, mut freed) = (Vec::new(), 0);
+        for class in 0..3 {
+            let read = |row: &rusqlite::Row<'_>| {
+                Ok(RecordId {
+                    sequence: unsigned(row, 0)?,
+                    time_ms: unsigned(row, 1)?,
+                    member: String::new(),
+                })
+            };
+            let oldest: Vec<_> = transaction
+                .prepare_cached(OLDEST_IMAGES)?
+                .query_map([class, DELETED_MAX], read)?
+                .collect::<Result<_, _>>()?;
+            for id in oldest {
+                let Some((mut row, _)) = Row::load(&transaction, &id)? else { continue };
+                let Some(info) = row.body.image.take() else { continue };
+                let bytes = size_on_disk(info.bytes);
+                if freed >= needed && freed + bytes > needed + ahead {
+                    break;
+                }
+                freed += bytes;
+                row.body.no_image = Some(NoImage::DiskFull);
+                rewrite(&transaction, &row)?;
+                let sql = "UPDATE records SET image_bytes = 0 WHERE sequence = ? RETURNING store_ms";
+                let store_ms = transaction
+                    .prepare_cached(sql)?
+                    .query_row([signed(id.sequence)], |row| unsigned(row, 0))?;
+                detached.push(DetachedImage { sequence: id.sequence, info, store_ms, is_ok: class == 0 });
+            }
+            if !detached.is_empty() {
+                break;
+            }
+        }
+        transaction.execute("UPDATE state SET image_bytes = image_bytes - ?", [signed(freed)])?;
+        transaction.commit()?;
+        Ok(detached)
     }
 
     /// Deletes the oldest records: those written before `expired_ms`, and enough to free about `bytes`. It may take
@@ -209,6 +272,14 @@ impl Database {
     fn pragma(&self, name: &str) -> rusqlite::Result<u64> {
         self.db.pragma_query_value(None, name, |row| unsigned(row, 0))
     }
+}
+
+/// Stores a row's changed body, and moves it to the facets that match it now.
+fn rewrite(db: &Connection, row: &Row) -> rusqlite::Result<()> {
+    db.prepare_cached(DELETE_ENTRIES)?.execute([row.sequence, row.sequence + 1].map(signed))?;
+    let facets = add_entries(db, row, &mut FacetIds::new())?;
+    let values = (to_json(&facets)?, to_json(&row.body)?, signed(row.sequence));
+    db.prepare_cached("UPDATE records SET facets = ?, body = ? WHERE sequence = ?")?.execute(values).map(drop)
 }
 
 /// Adds a record to its facets, and returns them. The first is the one without a label.

@@ -7,10 +7,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-use lineside_records::{NoImage, Settings};
+use lineside_disk::Space;
+use lineside_records::{NewRecord, NoImage, Record, Settings, Verdict};
 use lineside_testing::eventually;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use crate::harness::{all, bad_part, files, jpeg, number, open, sql};
+use crate::harness::{all, bad_part, correction, files, jpeg, number, open, sql};
 
 /// Tells a child its directory.
 const CHILD: &str = "RECORDS_TEST_DIRECTORY";
@@ -49,20 +51,19 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
     };
     let (directory, ballast) = (Path::new(&disk).join("records"), Path::new(&disk).join("ballast"));
     let store = open(&directory, &Settings::default());
-    for part in 0..20 {
-        store.submit(bad_part(part, 1 << 20));
+    for part in 0..19 {
+        store.submit(bad_part(part, 100_000));
     }
     store.flush().await;
-    let records = all(&store).await;
-    assert_eq!(
-        (records.len(), records[0].no_image, records[19].no_image),
-        (20, Some(NoImage::DiskFull), None)
-    );
+    // Not even all stored images together have this one's size.
+    leave_free(&ballast, 2 << 20);
+    store.submit(bad_part(19, 3 << 20));
+    store.flush().await;
+    let reasons: Vec<_> = all(&store).await.iter().map(|record| record.no_image).collect();
+    assert_eq!(reasons, [[Some(NoImage::DiskFull)].as_slice(), &[None; 19]].concat());
     assert!(store.health().problem.unwrap().contains("the disk is full"));
 
-    let mut file = fs::File::create(&ballast).unwrap();
-    while file.write_all(&[1; 65_536]).is_ok() {}
-    drop(file);
+    leave_free(&ballast, 0);
     for part in 20..5000 {
         store.submit(bad_part(part, 0));
     }
@@ -75,6 +76,77 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
     eventually("the queue is written", async || store.health().records == 5000).await;
     assert_eq!(store.health().records_dropped, 0);
     assert!(all(&store).await.iter().map(number).eq((0..5000).rev()));
+}
+
+/// Compares the store with the rule, after each of random steps: new images, corrections, another program, a restart.
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn stored_images_give_way_only_to_newer_records_and_in_order() {
+    let Some(disk) = env::var_os(CHILD) else {
+        return run_on_small_disk("disk::stored_images_give_way_only_to_newer_records_and_in_order");
+    };
+    let (directory, ballast) = (Path::new(&disk).join("records"), Path::new(&disk).join("ballast"));
+    let mut random = StdRng::seed_from_u64(lineside_testing::seed());
+    let settings = Settings { ok_image_share: 1.0, ..Settings::default() };
+    let mut store = open(&directory, &settings);
+    let bytes = |record: &Record| record.image.as_ref().map_or(0, |image| image.bytes);
+    let rank = |record: &Record| (record.correction.is_some(), record.verdict != Verdict::Ok, number(record));
+    let (mut before, mut replaced) = (Vec::<Record>::new(), 0);
+    for step in 0..400 {
+        let mut incoming = 0;
+        match random.random_range(0..20) {
+            0 if step > 100 => leave_free(&ballast, random.random_range(2 << 20..30 << 20)),
+            1 => drop(fs::remove_file(&ballast)),
+            2 => {
+                store.close().await;
+                store = open(&directory, &settings);
+            }
+            3 if !before.is_empty() => {
+                let id = &before[random.random_range(0..before.len())].id;
+                store.correct(id, Some(correction(Verdict::Nok))).await.unwrap();
+            }
+            _ => {
+                incoming = 4096 * random.random_range(1..400);
+                let verdict = [Verdict::Ok, Verdict::Nok][random.random_range(0..2)];
+                // The order is that of arrival, whatever the clock says.
+                let time_ms = random.random_range(1..1 << 40);
+                store.submit(NewRecord {
+                    verdict,
+                    time_ms,
+                    ..bad_part(before.len() as u64, incoming as usize)
+                });
+            }
+        }
+        store.flush().await;
+        let mut after = all(&store).await;
+        after.sort_by_key(number);
+        assert_eq!(after.len(), before.len() + usize::from(incoming > 0), "no row is deleted");
+        let mut stored: Vec<_> = before.iter().filter(|record| bytes(record) > 0).collect();
+        stored.sort_by_key(|record| rank(record));
+        let is_gone = |record: &&&Record| after[number(record) as usize].no_image == Some(NoImage::DiskFull);
+        let gone: Vec<_> = stored.iter().filter(is_gone).map(|record| bytes(record)).collect();
+        assert!(stored[..gone.len()].iter().all(|record| is_gone(&record)), "step {step}: the order");
+        // The last image may be larger than needed, and a thousandth of the store may go ahead.
+        let but_last: u64 = gone.iter().rev().skip(1).sum();
+        assert!(gone.is_empty() || (incoming > 0 && but_last < incoming + 72_000), "step {step}: {gone:?}");
+        assert!(incoming == 0 || bytes(&after[before.len()]) == incoming, "step {step}: the new image");
+        assert_eq!(files(&directory.join("images")).len(), after.iter().filter(|one| bytes(one) > 0).count());
+        let space = Space::of(&directory).unwrap();
+        // SQLite's log takes up to 4 MiB.
+        assert!(
+            ballast.exists() || space.available() + (5 << 20) > space.headroom(),
+            "step {step}: {space:?}"
+        );
+        (before, replaced) = (after, replaced + gone.len());
+    }
+    assert!(replaced > 100, "{replaced}");
+}
+
+/// Has a file take all of its disk but so many bytes.
+fn leave_free(ballast: &Path, bytes: u64) {
+    let mut file = fs::File::create(ballast).unwrap();
+    let length = Space::of(ballast).unwrap().free.saturating_sub(bytes);
+    file.write_all(&vec![1; length as usize]).unwrap();
 }
 
 /// Runs a test with a file system of 72 MiB, in a mount namespace of its own.

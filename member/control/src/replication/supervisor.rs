@@ -25,9 +25,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 const GREETING_BYTES_MAX: u64 = 64 << 10;
 
-/// Free space required for a restart. Any less would fill up again immediately.
-const FREE_BYTES_MIN: u64 = 256 << 20;
-
 /// A server's configuration, except for its executable.
 pub(super) struct NewServer {
     pub(super) directory: PathBuf,
@@ -52,10 +49,13 @@ pub(super) async fn supervise(server: NewServer, state: ServerState) {
         let directory = config.directory.display();
         tracing::warn!(%directory, "the job replication server can no longer store data: it is restarted");
         drop(state.send_replace(Err(format!("it could not write; see server.log in {directory}"))));
-        while free_bytes(config.directory.clone()).await.is_ok_and(|free| free < FREE_BYTES_MIN) {
-            let required = FREE_BYTES_MIN >> 20;
+        // Within the reserve, the disk would fill up again immediately.
+        while let Some(space) =
+            space(config.directory.clone()).await.ok().filter(|space| space.available() == 0)
+        {
+            let required = (space.reserve >> 20) + 1;
             let reason = format!(
-                "the disk of {directory} is full: free {required} MB there, and it starts automatically"
+                "the disk of {directory} is full: free {required} MiB there, and it starts automatically"
             );
             drop(state.send_replace(Err(reason)));
             tokio::select! {
@@ -112,7 +112,6 @@ pub(super) async fn has_storage(port: u16) -> io::Result<bool> {
     Ok(info["jetstream"] == true)
 }
 
-async fn free_bytes(directory: PathBuf) -> io::Result<u64> {
-    let disk = on_thread(move || rustix::fs::statvfs(&directory)).await??;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+async fn space(directory: PathBuf) -> io::Result<lineside_disk::Space> {
+    on_thread(move || lineside_disk::Space::of(&directory)).await?
 }
