@@ -145,6 +145,11 @@ records *args="":
     cargo test --workspace --no-run --quiet
     tests/records/run {{args}}
 
+# Small disks, expiring keys and a planned drain, in `status` and a real Prometheus. Arguments go to pytest.
+capacity *args="":
+    cargo test --workspace --no-run --quiet
+    tests/capacity/run {{args}}
+
 # `lineside models teach`, with a station. Arguments go to pytest.
 teach *args="":
     cargo test --workspace --no-run --quiet

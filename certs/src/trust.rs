@@ -337,6 +337,12 @@ impl Trust {
         parsed.map_or([0; 32], |parsed| parsed.spki_sha256)
     }
 
+    /// When the issuing CA's certificate expires, in seconds since 1970.
+    #[must_use]
+    pub fn issuing_authority_expires(&self) -> Option<u64> {
+        Some(ParsedCertificate::of(&self.root(self.issuing)?.certificate).ok()?.not_after)
+    }
+
     /// Returns whether the CA with this fingerprint, as in tokens, is trusted.
     #[must_use]
     pub fn has_authority(&self, spki_sha256: &[u8; 32]) -> bool {

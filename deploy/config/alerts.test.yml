@@ -227,16 +227,58 @@ tests:
       - { series: 'lineside_ca_hosts{instance="paint"}', values: 2x39 1x39 0x40 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
-        eval_time: 60m
+        eval_time: 50m
         exp_samples: []
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 75m
         exp_samples:
           - { labels: '{alertname="LinesideCaHostMissing"}', value: 1 }
+          - { labels: '{alertname="LinesideMembersLeft"}', value: 1 }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 95m
         exp_samples:
           - { labels: '{alertname="LinesideNoCaHost"}', value: 1 }
+          - { labels: '{alertname="LinesideMembersLeft"}', value: 1 }
+
+  - name: the only CA host, which has a gateway and a standby, is drained
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready{job="lineside", instance="weld:8080"}', values: 2x30 }
+      - { series: 'up{job="lineside", instance="press:8080"}', values: 1 1 0x28 }
+      - { series: 'lineside_member_self{job="lineside", instance="press:8080", node="1"}', values: 1 1 stale }
+      - { series: 'lineside_member_left{instance="weld:8080", node="1", ca_host="true"}', values: 0 0 1x28 }
+      - { series: 'lineside_node_up{node="1", name="press"}', values: 1 1 0x28 }
+      - { series: 'lineside_members{state="left"}', values: 0 0 1x28 }
+      - { series: 'lineside_ca_hosts', values: 1 1 0x28 }
+      - { series: 'lineside_diagnostics{severity="warning", about="stations", model="part"}', values: _ _ 1x28 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="LinesideMembersLeft", severity="warning"}', value: 1 }
+          - { labels: '{alertname="LinesideStationWarning", severity="warning"}', value: 1 }
+
+  - name: a disk and a job store fill, and a key expires
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_diagnostics{severity="warning", about="retention"}', values: 1x9 stale }
+      - { series: 'lineside_diagnostics{severity="warning", about="job_store"}', values: 1x9 stale }
+      - { series: 'lineside_diagnostics{severity="warning", about="api_keys"}', values: 1x9 stale }
+      - { series: 'lineside_diagnostics{severity="warning", about="disk"}', values: 1x9 stale }
+      - { series: 'lineside_diagnostics{severity="problem", about="disk"}', values: _x10 1x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="LinesideRetentionCutShort"}', value: 1 }
+          - { labels: '{alertname="LinesideJobStoreFull"}', value: 1 }
+          - { labels: '{alertname="LinesideCredentialExpires"}', value: 1 }
+          - { labels: '{alertname="LinesideDiskLow"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="LinesideDiskFull"}', value: 1 }
 
   - name: a single machine needs no second CA host
     interval: 1m

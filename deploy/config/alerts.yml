@@ -3,10 +3,13 @@ groups:
   - name: lineside
     rules:
       # A dead gateway exports nothing, so no other rule notices it. Its job is found by name, or by what it exported lately.
+      # Another gateway tells whether it has left on purpose.
       - alert: LinesideGatewayDown
         expr: |
-          up{job=~".*lineside.*"} == 0
-            or (up == 0 and on (job, instance) last_over_time(lineside_models_ready[1d]))
+          (
+            up{job=~".*lineside.*"} == 0
+              or (up == 0 and on (job, instance) last_over_time(lineside_models_ready[1d]))
+          ) unless on (job, instance) (last_over_time(lineside_member_self[1d]) and on (node) lineside_member_left == 1)
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -22,7 +25,7 @@ groups:
           description: "All gateways are down, or Prometheus scrapes none."
 
       - alert: LinesideMachineDown
-        expr: max by (node, name) (lineside_node_up) == 0
+        expr: max by (node, name) (lineside_node_up) == 0 unless on (node) lineside_member_left == 1
         for: 10s
         labels: { severity: critical }
         annotations:
@@ -36,6 +39,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Members that are down: {{ $value }}"
+          description: "Which ones: lineside members"
+
+      # A drain or a shutdown is planned, but a machine that does not return is not.
+      - alert: LinesideMembersLeft
+        expr: max(lineside_members{state="left"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Members that were stopped and have not returned: {{ $value }}"
           description: "Which ones: lineside members"
 
       - alert: LinesideModelsMissing
@@ -95,7 +107,7 @@ groups:
       # A rejected key, a spent budget, or a target that cannot stand in for its model.
       - alert: LinesideUpstreamProblem
         expr: |
-          max by (about, model) (lineside_diagnostics{about=~"budgets|routes"}) > 0
+          max by (about, model) (lineside_diagnostics{severity="problem", about=~"budgets|routes"}) > 0
             or (max by (about) (lineside_diagnostics{about="upstreams"}) > 0 unless on () lineside_upstream_up == 0)
         for: 2m
         labels: { severity: warning }
@@ -113,11 +125,19 @@ groups:
           description: "The budget begins anew at midnight (UTC). Which routes use it: lineside upstreams"
 
       - alert: LinesideStationProblem
-        expr: max by (model) (lineside_diagnostics{about="stations"}) > 0
+        expr: max by (model) (lineside_diagnostics{severity="problem", about="stations"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "A station with the model {{ $labels.model }} does not run, or its camera, PLC or model fails"
+          description: "Which one, and why: lineside stations"
+
+      - alert: LinesideStationWarning
+        expr: max by (model) (lineside_diagnostics{severity="warning", about="stations"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A station with the model {{ $labels.model }} needs attention"
           description: "Which one, and why: lineside stations"
 
       - alert: LinesideStandbyNotReady
@@ -209,6 +229,39 @@ groups:
           summary: "{{ $labels.name }} cannot read its {{ $labels.about }}"
           description: "Why: lineside status"
 
+      # These three cover every member, also one without a gateway: see docs/operations/disk-space.md.
+      - alert: LinesideDiskLow
+        expr: max(lineside_diagnostics{severity="warning", about="disk"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk is nearly full"
+          description: "Which one: lineside status"
+
+      - alert: LinesideDiskFull
+        expr: max(lineside_diagnostics{severity="problem", about="disk"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A disk is full, so jobs, pushes and backups fail"
+          description: "Which one: lineside status"
+
+      - alert: LinesideRetentionCutShort
+        expr: max(lineside_diagnostics{about="retention"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk is too small for its records, so new images replace old ones, or soon will"
+          description: "Which one, and how long images are kept: lineside status"
+
+      - alert: LinesideJobStoreFull
+        expr: max(lineside_diagnostics{about="job_store"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A job store is at its limits, or nearly"
+          description: "Which one: lineside status"
+
       # Two backups in a row are missing at the default interval. Raise this with backup.interval.
       - alert: LinesideBackupStale
         expr: lineside_backup_age_seconds > 26 * 3600
@@ -239,7 +292,7 @@ groups:
           description: "Start the other one, or add one: lineside certs add-host NAME"
 
       - alert: LinesideNoCaHost
-        expr: max(lineside_ca_hosts) == 0
+        expr: max(lineside_ca_hosts) == 0 unless on () lineside_member_left{ca_host="true"} == 1
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -261,6 +314,14 @@ groups:
         annotations:
           summary: "The certificate for HTTPS of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           description: "Renew the files of your own certificate, or see that a machine with the authority's key is on."
+
+      - alert: LinesideCredentialExpires
+        expr: max by (about) (lineside_diagnostics{about=~"api_keys|https_certificate|ca_certificate"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A key or certificate expires soon, or has expired ({{ $labels.about }})"
+          description: "Which one, and when: lineside status"
 
       - alert: LinesideKeyNotValid
         expr: sum by (instance) (rate(lineside_callers_refused_total{reason="key_not_valid"}[5m])) > 0

@@ -11,23 +11,20 @@ import { folded } from "./alarms.js";
  * An alarm about `stations` has a `word` for its cause, the `details` and models that it has `covered`, and may offer to `load` one.
  */
 
-/** A certificate that ends sooner than this was not renewed in time: renewal is due at half of its life. */
-const CERTIFICATE_SOON_MS = 3 * 86_400_000;
-
 /** Share of failed requests from which a model counts as failing. */
 const FAILING = 0.05;
 
 /** Failed requests in a minute below which their share says nothing. */
 const FAILING_MIN = 3;
 
-/** Difference of clocks from which people are told, in milliseconds. */
-const CLOCK_MS = 5_000;
-
 /** Reasons for which a model was unloaded on purpose begin so. */
 const BY_ORDER = /^(unloaded on request|not loaded: this node loads models on request only)/;
 
 /** Subjects of warnings about intended states: the views of machines and models show them, and nobody has to act. */
 const INTENDED = ["cordon", "unloaded", "sharing", "isolation"];
+
+/** Subjects that a member reports about other machines, or about the whole cluster. */
+const NOT_OWN = ["missing_records", "api_keys", "ca_certificate"];
 
 /** Subjects of problems that usually pass within seconds. */
 const PASSING = ["loading", "trust"];
@@ -58,8 +55,8 @@ export function machineState(row) {
   if (member?.cordoned) return { level: "idle", word: "cordoned" };
   if (ejected) return { level: "warn", word: "ejected" };
   if (member?.problems && Object.keys(member.problems).length > 0) return { level: "warn", word: "failing" };
-  // One about a model marks that model instead, and missing records are another machine's.
-  if (member?.diagnostics?.some((one) => !one.model && one.about !== "missing_records")) return { level: "warn", word: "attention" };
+  // One about a model marks that model instead.
+  if (member?.diagnostics?.some((one) => !one.model && !NOT_OWN.includes(one.about))) return { level: "warn", word: "attention" };
   return { level: "good", word: "works" };
 }
 
@@ -124,11 +121,9 @@ export function findings(news, { t, time, until, share }, now) {
     }
     if (!isPresent(row) || !member) continue;
     const ends = member.certificate_expires * 1000;
-    if (ends > 0 && ends - now < CERTIFICATE_SOON_MS) {
-      found.push({ level: "warn", what: t.certificateEnds(name, until(ends)), why: t.certificateWhy, command: "lineside status", at: name, covers: `certificate/${name}` });
-    }
-    if (Math.abs(row.clock_ahead_ms ?? 0) > CLOCK_MS) {
-      found.push({ level: "warn", what: t.memberTrouble(name), why: t.clockOff(`${Math.round((row.clock_ahead_ms ?? 0) / 1000)} s`), command: "timedatectl", at: name, covers: `clock/${name}` });
+    const certificate = news.diagnostics.find((one) => one.about === "certificate" && one.member === name);
+    if (certificate && ends > now) {
+      found.push({ level: levelOf(certificate), what: t.certificateEnds(name, until(ends)), why: t.certificateWhy, command: "lineside status", at: name, covers: `certificate/${name}` });
     }
   }
   for (const [name, versions] of byName(news.models)) {

@@ -6,13 +6,16 @@
 //! job store, webhooks ─► waiting_jobs ──┤
 //! folders, brokers ────► brokers ───────┤
 //! clock, secret files ► machine ────────┤
+//! file systems ────────► disks ─────────┤
+//! keys, certificates ──► expiry ────────┤
 //! paths ───────────────► network ───────┤
 //! upstreams and routes ► upstreams ─────┤
 //! verdicts ────────────► quality ───────┘
 //! ```
 //!
-//! This file is the driver; the modules are pure.
+//! This file is the driver; the modules are pure, except `disks`.
 
+mod disks;
 mod links;
 mod machine;
 mod network;
@@ -23,14 +26,20 @@ mod upstreams;
 mod versions;
 mod waiting_jobs;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
-use lineside_certs::Clock;
-use lineside_diagnosis::subject;
+use lineside_certs::{ApiKeyId, ApiKeyState, Authority, Credentials};
+use lineside_diagnosis::{capacity, expiry, subject};
 use lineside_discovery::Discovery;
 use lineside_disk::{FileWorker, secret};
-use lineside_gateway::{Services, upstream_report::UpstreamReport};
-use lineside_member_control::cluster::{brokers, local_member::LocalMember, state::ClusterState};
+use lineside_gateway::{Services, Tls, upstream_report::UpstreamReport};
+use lineside_member_control::{
+    authority::ca_worker::CaHandle,
+    cluster::{brokers, local_member::LocalMember, state::ClusterState},
+};
 use lineside_member_serving::quality;
 use lineside_mesh::{AddressBook, PathKind};
 use lineside_wire::{Diagnostic, MemberRow, ModelName, NodeId, Severity, Standing, problem};
@@ -59,13 +68,17 @@ const UPSTREAMS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between machine checks, which read files.
 const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Interval between the checks of free space and of expiry times.
+const CAPACITY_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Runs the health checks, and publishes their diagnostics.
 pub(crate) struct HealthMonitor {
     pub(crate) local: Arc<LocalMember>,
     pub(crate) discovery: Discovery,
     pub(crate) cluster_state: Arc<ClusterState>,
     pub(crate) addresses: AddressBook,
-    pub(crate) clock: Clock,
+    pub(crate) credentials: Credentials,
+    pub(crate) ca: CaHandle,
     pub(crate) gateway: Option<Arc<Services>>,
     /// Reads the state of the gateway's upstreams and routes.
     pub(crate) upstreams: Box<dyn Fn() -> UpstreamReport + Send + Sync>,
@@ -82,6 +95,8 @@ impl HealthMonitor {
             self.check_upstreams(),
             self.check_quality(),
             self.check_machine(),
+            self.check_disks(),
+            self.check_expiry(),
             self.check_other_clusters()
         );
         "the health monitor"
@@ -154,6 +169,9 @@ impl HealthMonitor {
             self.publish(subject::WEBHOOKS, webhooks.collect());
             self.publish(problem::BROKERS, brokers::diagnostics(&jobs.brokers()));
             // The job runner logs store failures. Keep the previous result.
+            if let Ok(percent) = jobs.fill_percent().await {
+                self.publish(subject::JOB_STORE, Vec::from_iter(capacity::job_store(percent)));
+            }
             let Ok(mut wanted) = jobs.waiting_models().await else { continue };
             // Jobs for routed models are queued for a target, or wait for an upstream whose problem is already
             // reported.
@@ -190,7 +208,7 @@ impl HealthMonitor {
     async fn check_machine(&self) {
         let worker = FileWorker::default();
         loop {
-            self.publish(subject::CLOCK, Vec::from_iter(machine::clock(self.clock.behind())));
+            self.publish(subject::CLOCK, Vec::from_iter(machine::clock(self.credentials.clock().behind())));
             if let Some(gateway) = &self.gateway {
                 let ip = gateway.shared.config().virtual_ip;
                 let unchecked = ip.filter(|_| !gateway.shared.virtual_ip.take_checked());
@@ -204,6 +222,56 @@ impl HealthMonitor {
             }
             self.publish(subject::SECRETS, files.iter().map(machine::empty_file).collect());
             sleep(MACHINE_INTERVAL).await;
+        }
+    }
+
+    async fn check_disks(&self) {
+        let worker = FileWorker::default();
+        loop {
+            let config = Arc::clone(&self.settings.borrow());
+            let jobs_percent = self.gateway.as_ref().and_then(|gateway| gateway.jobs()?.disk_free_percent());
+            // A disk that hangs keeps its previous result.
+            if let Ok(found) = worker.run(move || Ok(disks::measure(&config, jobs_percent))).await {
+                if let Some(gateway) = &self.gateway {
+                    found.iter().for_each(|disk| gateway.shared.metrics.set_disk(disk.name, disk.space));
+                }
+                self.publish(subject::DISK, found.iter().filter_map(disks::Disk::diagnostic).collect());
+            }
+            sleep(CAPACITY_INTERVAL).await;
+        }
+    }
+
+    async fn check_expiry(&self) {
+        let mut changes = self.credentials.changes();
+        let (mut expired, mut read_at) = (Vec::new(), None);
+        loop {
+            let identity = self.credentials.identity();
+            let trust = identity.trust();
+            // The trust list omits a key from a day after its expiry, but the CA's registry keeps it.
+            if self.ca.is_open() && read_at.replace(trust.stamp()) != Some(trust.stamp()) {
+                expired = self.ca.run(Authority::keys).await.unwrap_or_default();
+                expired.retain(|key| key.state == ApiKeyState::Expired);
+            }
+            let now = self.credentials.clock().now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            if self.gateway.is_some() || self.ca.is_open() {
+                let listed = trust.keys().iter().map(|key| (key.expires, ApiKeyId(*key.id), &key.name));
+                let keys = listed.chain(expired.iter().map(|key| (key.expires, key.id, &key.name)));
+                let keys =
+                    keys.filter_map(|(expires, id, name)| Some((expires?, id.to_string(), name.clone())));
+                self.publish(subject::API_KEYS, expiry::api_keys(keys, now));
+                let ca = trust
+                    .issuing_authority_expires()
+                    .and_then(|expires| expiry::ca_certificate(expires, now));
+                self.publish(subject::CA_CERTIFICATE, Vec::from_iter(ca));
+            }
+            let validity = self.gateway.as_ref().and_then(|gateway| gateway.shared.tls.as_ref()?.validity());
+            let is_from_files = self.settings.borrow().gateway.tls == Tls::Files;
+            let https = validity.and_then(|validity| expiry::https_certificate(validity, is_from_files, now));
+            self.publish(subject::HTTPS_CERTIFICATE, Vec::from_iter(https));
+            tokio::select! {
+                () = sleep(CAPACITY_INTERVAL) => {}
+                Ok(()) = changes.changed() => {}
+            }
         }
     }
 

@@ -1,6 +1,5 @@
 //! `lineside status`: whether the cluster is healthy, as a summary and as the exit code.
 
-mod keys;
 mod station_count;
 
 use std::{
@@ -32,8 +31,18 @@ use crate::{
 };
 
 /// The subjects of warnings that are labelled as such. The others are notes.
-const URGENT: [&str; 4] =
-    [subject::CA_HOST, subject::OTHER_CLUSTER, subject::ACCESS_LOG, lineside_wire::problem::COPIES];
+const URGENT: &[&str] = &[
+    subject::CA_HOST,
+    subject::OTHER_CLUSTER,
+    subject::ACCESS_LOG,
+    subject::DISK,
+    subject::RETENTION,
+    subject::JOB_STORE,
+    subject::API_KEYS,
+    subject::HTTPS_CERTIFICATE,
+    subject::CA_CERTIFICATE,
+    lineside_wire::problem::COPIES,
+];
 
 /// The reasons for which a version does not serve on purpose.
 const INTENDED: IntendedReasons = IntendedReasons {
@@ -76,9 +85,7 @@ impl StatusArgs {
             let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
             let machines = present.map(|row| losses(rows, row, holdings.get(&row.node), now)).collect();
             let redundancy = lists_losses.then_some(machines);
-            let mut status =
-                Status { stations: stations.into(), backups, redundancy, ..Status::of(list, now) };
-            status.notes.extend(keys::ending(client.credentials().identity().trust().keys(), now));
+            let status = Status { stations: stations.into(), backups, redundancy, ..Status::of(list, now) };
             match output {
                 Format::Json => output::json(&status)?,
                 Format::Table => output::data(output::pasteable(status.text()))?,

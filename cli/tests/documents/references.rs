@@ -22,7 +22,7 @@ const METRIC_GROUPS: &[(&str, &str)] = &[
     ("requests", "http_ websocket rate_limited busy callers_ tls_ trace_"),
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
-    ("members", "degraded diagnostics member node_ link_ clock_ gossip_ discovery_ backup_"),
+    ("members", "degraded diagnostics member node_ link_ clock_ gossip_ discovery_ backup_ disk_"),
     ("certificates", "ca_ certificate_ web_certificate_ trust_"),
     ("jobs", "jobs_ broker_"),
     ("stations", "station_"),
@@ -275,7 +275,7 @@ fn all_metrics() -> String {
     ));
     shell.run(&format!(
         "{HTTP} GET /metrics /dev/null > ~/metrics
-         for late in backup_age clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up station_active; do
+         for late in disk_free backup_age clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up station_active; do
              grep -q ^lineside_$late ~/metrics
          done
          cat ~/metrics",

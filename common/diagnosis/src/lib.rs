@@ -2,13 +2,15 @@
 //!
 //! `lineside status`, the web UI and the metrics all use [`diagnose`]. Its rules are stateless. Conditions that must be
 //! observed over time, such as rejected requests or version mismatches, are detected by the members and arrive as their
-//! [`Diagnostic`](lineside_wire::Diagnostic)s.
+//! [`Diagnostic`]s. So do [`capacity`] and [`expiry`], whose rules a member applies to what only it can measure.
 //!
 //! A *problem* degrades the cluster; a *warning* does not. Most rules are direct checks, but two compare the members:
 //!
 //! - Clock skew is measured from the median of the members' clocks, but only if a majority is close to that median.
 //! - A certificate's renewal is overdue relative to the longest remaining validity in the cluster.
 
+pub mod capacity;
+pub mod expiry;
 mod models;
 pub mod redundancy;
 #[cfg(test)]
@@ -19,7 +21,7 @@ mod wording;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lineside_wire::{
-    MemberRow, MemberState, MembersResult, ModelInfo, ModelName, NodeId, Role, Severity, Standing,
+    Diagnostic, MemberRow, MemberState, MembersResult, ModelInfo, ModelName, NodeId, Role, Severity, Standing,
 };
 use serde::Serialize;
 
@@ -104,9 +106,24 @@ pub mod subject {
     pub const QUALITY: &str = "quality";
     /// A file with a password, a key or certificates is empty.
     pub const SECRETS: &str = "secrets";
+    /// A disk is full, or nearly.
+    pub const DISK: &str = "disk";
+    /// A disk will hold, or holds, fewer images of records than the settings allow.
+    pub const RETENTION: &str = "retention";
+    /// A job store is at its limits, or nearly.
+    pub const JOB_STORE: &str = "job_store";
+    /// An API key expires soon, or has expired.
+    pub const API_KEYS: &str = "api_keys";
+    /// A gateway's HTTPS certificate expires soon, or has expired.
+    pub const HTTPS_CERTIFICATE: &str = "https_certificate";
+    /// The CA's certificate expires soon, or has expired.
+    pub const CA_CERTIFICATE: &str = "ca_certificate";
     /// The first connection attempt to a broker is pending. Never displayed; a settings push waits for it to clear.
     pub const CONNECTING: &str = "connecting";
 }
+
+/// Subjects that follow from the trust list, so that many members report the same.
+const FROM_TRUST_LIST: [&str; 2] = [subject::API_KEYS, subject::CA_CERTIFICATE];
 
 /// One problem or warning of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -203,6 +220,10 @@ pub fn diagnose(
     found
 }
 
+fn member_diagnostic(severity: Severity, about: &str, message: String) -> Diagnostic {
+    Diagnostic { severity, about: about.to_owned(), model: None, message }
+}
+
 /// Returns the members that are alive. The state of any other is stale, and its absence is reported separately.
 fn alive(rows: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &MemberState)> {
     let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
@@ -212,15 +233,24 @@ fn alive(rows: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &MemberState)>
 /// Collects the diagnostics that members report themselves, including those with unknown subjects.
 fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
     let mut found = Vec::new();
+    // One member speaks for all. A CA host is preferred, since it also knows the keys that have left the list.
+    let speaker = alive(rows)
+        .filter(|(_, member)| member.diagnostics.iter().any(|one| FROM_TRUST_LIST.contains(&&*one.about)))
+        .max_by_key(|(row, member)| (member.trust.number, member.authority, row.node))
+        .map(|(row, _)| row.node);
     for (row, member) in alive(rows) {
         let named = |about: &str, message: &str| {
             ClusterDiagnostic::problem(about, format!("{}: {message}", label(rows, row))).with_member(row)
         };
         found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
         for report in member.diagnostics.iter().filter(|report| report.about != subject::CONNECTING) {
+            let is_from_trust_list = FROM_TRUST_LIST.contains(&report.about.as_str());
+            if is_from_trust_list && speaker != Some(row.node) {
+                continue;
+            }
             let unnamed = [subject::VERSIONS, subject::STATIONS, subject::MISSING_RECORDS];
-            let diagnostic = if unnamed.contains(&report.about.as_str()) {
-                // The message names the nodes, the station or the keeper, so the reporting member is irrelevant.
+            let diagnostic = if is_from_trust_list || unnamed.contains(&report.about.as_str()) {
+                // The message names the key, the nodes, the station or the keeper, so the reporting member is irrelevant.
                 ClusterDiagnostic::problem(&report.about, report.message.clone())
             } else {
                 named(&report.about, &report.message)

@@ -46,6 +46,14 @@ fn a_difference_that_all_members_report_is_listed_once_with_its_worst_severity()
 }
 
 #[test]
+fn an_expiring_key_is_listed_as_the_ca_host_reports_it() {
+    let mut rows =
+        ["press", "weld", "paint"].map(|name| reporting(name, Severity::Warning, subject::API_KEYS, name));
+    rows[1].member.as_mut().unwrap().authority = true;
+    assert_eq!(diagnostics(rows.into()), [(Severity::Warning, "weld".to_owned())]);
+}
+
+#[test]
 fn missing_records_are_listed_once_even_by_a_member_that_does_not_report_them() {
     let missing = |name: &str| reporting(name, Severity::Problem, subject::MISSING_RECORDS, "of paint");
     let mut earlier_release = missing("hall");

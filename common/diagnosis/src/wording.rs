@@ -40,6 +40,11 @@ pub(super) fn duration(seconds: u64) -> String {
     format!("{}{unit}", seconds / length)
 }
 
+/// Formats like [`duration`], but without seconds, for messages that are gossiped whenever they change.
+pub(super) fn rough_duration(seconds: u64) -> String {
+    if seconds < 120 { "less than 2m".to_owned() } else { duration(seconds) }
+}
+
 /// Formats the addresses at which a member is unreachable, and the remedy. The caller prepends the member's name.
 #[must_use]
 pub fn unreachable_at(tried: &[SocketAddr]) -> String {

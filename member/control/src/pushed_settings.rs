@@ -113,7 +113,7 @@ impl SettingsRpc {
             let by = format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node);
             tracing::info!(step = ?params.step, by, "settings push received");
         }
-        let own = self.clone();
+        let (own, name) = (self.clone(), local.name.clone());
         Served::Later(Box::pin(async move {
             let now = Instant::now();
             let revision =
@@ -132,7 +132,7 @@ impl SettingsRpc {
                 }
                 Ok((Err(reason), _)) => call.reply.fail(&Fault::new(FaultCode::InvalidRequest, reason), None),
                 Err(error) => {
-                    let text = format!("the settings cannot be written here: {error}");
+                    let text = format!("{name} cannot write the settings to its disk: {error}");
                     call.reply.fail(&Fault::new(FaultCode::Internal, text), None);
                 }
             }

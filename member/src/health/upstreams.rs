@@ -1,6 +1,6 @@
 //! Reports what is wrong with a gateway's upstreams, budgets and routes. Pure.
 
-use lineside_diagnosis::subject;
+use lineside_diagnosis::{capacity, subject};
 use lineside_gateway::upstream_report::UpstreamReport;
 use lineside_wire::{Diagnostic, ModelName, Severity};
 
@@ -13,6 +13,8 @@ pub(super) fn problems(report: &UpstreamReport) -> [(&'static str, Vec<Diagnosti
     for row in &report.upstreams {
         upstreams.extend(row.problem.iter().map(|text| problem(subject::UPSTREAMS, None, text)));
         budgets.extend(row.budget_problem.iter().map(|text| problem(subject::BUDGETS, None, text)));
+        let unspent = row.budgets.iter().filter(|_| row.budget_problem.is_none());
+        budgets.extend(unspent.filter_map(|one| capacity::budget(&row.name, &one.unit, one.used, one.limit)));
     }
     for route in &report.routes {
         for target in &route.targets {

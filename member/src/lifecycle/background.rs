@@ -144,6 +144,7 @@ impl RunningMember {
         let recorder = self.services.is_some().then(|| Recorder::new(&self.local, self.settings.clone()));
         self.background.spawn(Box::pin(Arc::clone(&keepers).run(recorder.clone(), self.discovery.clone())));
         let (Some(services), Some(recorder)) = (self.services.clone(), recorder) else { return };
+        recorder.set_reserve_percent(services.jobs().and_then(|jobs| jobs.disk_free_percent()).unwrap_or(0));
         services.shared.observers.add(recorder.clone());
         self.background.spawn(Arc::clone(&recorder).run(Arc::clone(&self.local), self.discovery.clone()));
         let directory = records::Directory::new(
@@ -213,7 +214,8 @@ impl RunningMember {
             discovery: self.discovery.clone(),
             cluster_state: Arc::clone(&self.cluster_state),
             addresses: self.mesh.addresses().clone(),
-            clock: self.service.credentials.clock().clone(),
+            credentials: self.service.credentials.clone(),
+            ca: self.service.ca.clone(),
             gateway: self.services.clone(),
             settings: self.settings.clone(),
             upstreams: Box::new(move || {

@@ -7,6 +7,7 @@
 mod attempts;
 mod cluster;
 mod diagnostics;
+mod disks;
 mod http;
 mod inferences;
 mod links;
@@ -59,6 +60,7 @@ pub struct Metrics {
     /// Verdicts and scores, and the warnings about them.
     pub quality: quality::Quality,
     pub capacity: CapacityGauges,
+    disks: disks::DiskGauges,
     attempts: Counter,
     failovers: Counter,
     pub(crate) rejections: Arc<rejections::RejectionCounters>,
@@ -110,8 +112,11 @@ impl Default for Metrics {
         let spans_dropped = Counter::default();
         let help = "Spans that did not reach the collector";
         r.register("lineside_trace_spans_dropped", help, spans_dropped.clone());
+        let disks = disks::DiskGauges::default();
+        disks.register(r);
         Self {
             registry,
+            disks,
             http,
             inferences,
             requests,
@@ -133,6 +138,11 @@ impl Metrics {
     pub fn socket(&self) -> CountedSocket<'_> {
         self.sockets.inc();
         CountedSocket(self)
+    }
+
+    /// Sets the space of the file system that has one of the member's directories.
+    pub fn set_disk(&self, directory: &'static str, space: lineside_disk::Space) {
+        self.disks.set(directory, space);
     }
 
     /// Counts a completed request. `route` is one of [`LABELS`](crate::endpoints::LABELS).

@@ -5,11 +5,9 @@
 
 use std::{
     io,
+    ops::Range,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -41,8 +39,8 @@ pub struct WebTls {
     config: ArcSwap<ServerConfig>,
     /// Verifies client certificates.
     clients: ArcSwapOption<ClientTrust>,
-    /// When the certificate expires, in seconds since 1970; 0 while there is none.
-    expiry: AtomicU64,
+    /// When the certificate is valid, in seconds since 1970; `None` while there is none.
+    validity: ArcSwapOption<Range<u64>>,
 }
 
 #[derive(Debug)]
@@ -78,12 +76,12 @@ impl WebTls {
         key: PrivateKeyDer<'static>,
         clients: Option<(&Trust, &Clock)>,
     ) -> Result<Self, WebTlsError> {
-        let expiry = expiry(&chain).into();
+        let validity = ArcSwapOption::new(validity(&chain));
         let config = server_config(chain, key, clients)?;
         Ok(Self {
             config: ArcSwap::from_pointee(config),
             clients: ArcSwapOption::new(clients.map(ClientTrust::of)),
-            expiry,
+            validity,
         })
     }
 
@@ -98,7 +96,11 @@ impl WebTls {
             .with_no_client_auth();
         // An empty resolver never returns a certificate.
         let config = builder.with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()));
-        Ok(Self { config: ArcSwap::from_pointee(config), clients: ArcSwapOption::empty(), expiry: 0.into() })
+        Ok(Self {
+            config: ArcSwap::from_pointee(config),
+            clients: ArcSwapOption::empty(),
+            validity: ArcSwapOption::empty(),
+        })
     }
 
     /// Replaces the chain and key for new connections, and the trust list for open ones too. A connection whose
@@ -112,9 +114,9 @@ impl WebTls {
         key: PrivateKeyDer<'static>,
         clients: Option<(&Trust, &Clock)>,
     ) -> Result<(), WebTlsError> {
-        let expiry = expiry(&chain);
+        let validity = validity(&chain);
         let config = server_config(chain, key, clients)?;
-        self.expiry.store(expiry, Ordering::Relaxed);
+        self.validity.store(validity);
         self.clients.store(clients.map(ClientTrust::of));
         self.config.store(Arc::new(config));
         Ok(())
@@ -122,13 +124,19 @@ impl WebTls {
 
     /// Whether there is no certificate yet.
     pub(crate) fn is_pending(&self) -> bool {
-        self.expiry.load(Ordering::Relaxed) == 0
+        self.validity.load().is_none()
+    }
+
+    /// Returns when the certificate is valid, in seconds since 1970; `None` without one.
+    #[must_use]
+    pub fn validity(&self) -> Option<Range<u64>> {
+        self.validity.load().as_deref().cloned()
     }
 
     /// Returns the time until the certificate expires; zero if it has expired, or there is none.
     #[must_use]
     pub fn left(&self, now: SystemTime) -> Duration {
-        let expiry = UNIX_EPOCH + Duration::from_secs(self.expiry.load(Ordering::Relaxed));
+        let expiry = UNIX_EPOCH + Duration::from_secs(self.validity().map_or(0, |validity| validity.end));
         expiry.duration_since(now).unwrap_or_default()
     }
 
@@ -257,9 +265,9 @@ impl Shown {
 }
 
 /// Returns when the leaf certificate expires, in seconds since 1970; 0 if it cannot be parsed.
-fn expiry(chain: &[CertificateDer<'static>]) -> u64 {
+fn validity(chain: &[CertificateDer<'static>]) -> Option<Arc<Range<u64>>> {
     let own = chain.first().and_then(|own| CertificateSummary::of_der(own).ok());
-    own.map_or(0, |own| own.not_after)
+    own.map(|own| Arc::new(own.not_before..own.not_after))
 }
 
 fn server_config(

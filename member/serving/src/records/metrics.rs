@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use lineside_records::Health;
+use lineside_records::{Health, Retention};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
@@ -14,6 +14,7 @@ use prometheus_client::{
 pub(super) struct Snapshot {
     /// `None` while the store does not open.
     pub(super) health: Option<Health>,
+    pub(super) retention: Retention,
     /// Records that came while it did not.
     pub(super) lost: u64,
 }
@@ -34,6 +35,11 @@ impl Collector for Snapshot {
                 "Images that could not be stored",
                 read(|health| health.images_dropped),
             ),
+            (
+                "lineside_records_images_replaced",
+                "Stored images that newer records replaced on a full disk",
+                self.retention.images_replaced,
+            ),
         ] {
             ConstCounter::new(count).encode(encoder.encode_descriptor(
                 name,
@@ -49,6 +55,11 @@ impl Collector for Snapshot {
                 "lineside_records_stored_bytes",
                 "Size of the records and their images",
                 read(|health| health.bytes),
+            ),
+            (
+                "lineside_records_capacity_bytes",
+                "Size that the records can reach, by their limit and the disk",
+                read(|health| health.bytes_max).min(self.retention.capacity),
             ),
         ] {
             let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use lineside_certs::AuditLog;
-use lineside_diagnosis::subject;
+use lineside_diagnosis::{capacity, subject};
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
 use lineside_gateway::observe::{Prediction, PredictionObserver};
@@ -50,6 +50,8 @@ pub struct Recorder {
     worker: FileWorker,
     /// Records that came while the store was not open.
     lost: AtomicU64,
+    /// See [`Store::set_reserve_percent`].
+    reserve_percent: AtomicU64,
 }
 
 impl Recorder {
@@ -71,24 +73,34 @@ impl Recorder {
             failure: Mutex::default(),
             worker: FileWorker::default(),
             lost: AtomicU64::new(0),
+            reserve_percent: AtomicU64::new(0),
         };
         recorder.open();
         recorder.take_settings();
         Arc::new(recorder)
     }
 
+    /// Has images leave this share of the disk free, as jobs do.
+    pub fn set_reserve_percent(&self, percent: u64) {
+        self.reserve_percent.store(percent, Ordering::Relaxed);
+        self.take_settings();
+    }
+
     /// Follows the settings, and reports problems. Never returns.
     pub async fn run(self: Arc<Self>, local: Arc<LocalMember>, discovery: Discovery) -> &'static str {
         let mut config = self.config.clone();
-        let mut reported = None;
+        let mut reported = [None, None];
         loop {
-            let problem = self.problem();
-            if problem != reported {
-                let diagnostics = problem.iter().map(|problem| Self::diagnostic(problem)).collect();
-                if let Some(state) = local.set_diagnostics(subject::RECORDS, diagnostics) {
-                    discovery.own(state);
+            let found = [self.problem().as_deref().map(Self::diagnostic), self.retention_warning()];
+            if found != reported {
+                for (about, diagnostic) in
+                    [subject::RECORDS, subject::RETENTION].into_iter().zip(found.clone())
+                {
+                    if let Some(state) = local.set_diagnostics(about, Vec::from_iter(diagnostic)) {
+                        discovery.own(state);
+                    }
                 }
-                reported = problem;
+                reported = found;
             }
             tokio::select! {
                 () = sleep(CHECK_INTERVAL) => {}
@@ -143,7 +155,9 @@ impl Recorder {
     fn take_settings(&self) {
         let settings = Arc::new(self.config.borrow().records.clone());
         let before = self.settings.swap(Arc::clone(&settings));
-        if let Some(store) = self.store.get().filter(|_| before != settings) {
+        let Some(store) = self.store.get() else { return };
+        store.set_reserve_percent(self.reserve_percent.load(Ordering::Relaxed));
+        if before != settings {
             store.configure(&settings);
         }
     }
@@ -211,6 +225,13 @@ impl Recorder {
         }
     }
 
+    fn retention_warning(&self) -> Option<Diagnostic> {
+        let store = self.store.get().filter(|_| self.is_recording())?;
+        let (health, retention) = (store.health(), store.retention());
+        let kept = [retention.ok_images_kept, retention.other_images_kept];
+        capacity::retention(health.bytes, retention.capacity, health.bytes_max, kept)
+    }
+
     fn diagnostic(problem: &str) -> Diagnostic {
         let message = format!("records: {problem}");
         Diagnostic { severity: Severity::Problem, about: subject::RECORDS.to_owned(), model: None, message }
@@ -219,8 +240,9 @@ impl Recorder {
     pub(super) fn register_metrics(&self, registry: &mut Registry) {
         if !matches!(self.store(), Ok(None)) {
             let health = self.store.get().map(Store::health);
-            registry
-                .register_collector(Box::new(Snapshot { health, lost: self.lost.load(Ordering::Relaxed) }));
+            let retention = self.store.get().map(Store::retention).unwrap_or_default();
+            let lost = self.lost.load(Ordering::Relaxed);
+            registry.register_collector(Box::new(Snapshot { health, retention, lost }));
         }
     }
 

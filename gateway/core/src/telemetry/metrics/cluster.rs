@@ -3,7 +3,7 @@
 use std::fmt;
 
 use lineside_balancer::EjectionReason;
-use lineside_wire::{MemberRow, MembersResult, Role, Standing, problem};
+use lineside_wire::{MemberRow, MembersResult, NodeId, Role, Standing, problem};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -17,12 +17,13 @@ const STATES: [&str; 5] = ["alive", "suspect", "down", "left", "revoked"];
 #[derive(Debug)]
 pub(super) struct Snapshot {
     members: Vec<MemberRow>,
+    own: NodeId,
     models_ready: usize,
 }
 
 impl Snapshot {
     pub(super) fn new(members: MembersResult, models_ready: usize) -> Self {
-        Self { members: members.members, models_ready }
+        Self { members: members.members, own: members.answered_by, models_ready }
     }
 
     /// Writes one value for every node. Gateways that run no models get no calls, and are omitted.
@@ -101,6 +102,23 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Writes who this gateway is, and who has left, so that alerts can tell a planned stop from a failure.
+    fn departures(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let help = "1 if the member was drained, stopped or revoked";
+        let mut family = encoder.encode_descriptor("lineside_member_left", help, None, MetricType::Gauge)?;
+        for row in &self.members {
+            let is_revoked = row.state == Standing::Revoked.as_str();
+            let has_left = is_revoked || row.state == Standing::Left.as_str();
+            let is_ca_host = !is_revoked && row.member.as_ref().is_some_and(|member| member.authority);
+            let (id, ca_host) = (row.node.to_string(), is_ca_host.to_string());
+            let labels = [("node", id.as_str()), ("name", row.name.as_str()), ("ca_host", ca_host.as_str())];
+            ConstGauge::new(i64::from(has_left)).encode(family.encode_family(&labels)?)?;
+        }
+        let help = "1, with the id of this member";
+        let mut family = encoder.encode_descriptor("lineside_member_self", help, None, MetricType::Gauge)?;
+        ConstGauge::new(1_i64).encode(family.encode_family(&[("node", self.own.to_string().as_str())])?)
+    }
+
     /// Writes how far the clocks of the members are ahead, where that was measured.
     fn clocks(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "The member's clock offset at the last connection";
@@ -137,7 +155,7 @@ impl Collector for Snapshot {
 
         let up = (
             "lineside_node_up",
-            "1 while the node is alive or suspect, 0 when it is down",
+            "1 while the node is alive or suspect, 0 when it is down or has left",
             MetricType::Gauge,
         );
         self.nodes(&mut encoder, up, |row| u64::from(row.state.parse().is_ok_and(Standing::is_present)))?;
@@ -152,6 +170,7 @@ impl Collector for Snapshot {
         self.loads(&mut encoder)?;
         self.ejections(&mut encoder)?;
         self.problems(&mut encoder)?;
+        self.departures(&mut encoder)?;
         self.clocks(&mut encoder)
     }
 }
