@@ -3,7 +3,7 @@
 import json
 import re
 
-from harness import ROOT, Process, fetch, free_port
+from harness import ROOT, Process, fetch, free_port, request
 
 
 def diagnostics(member, about):
@@ -37,16 +37,16 @@ class Prometheus(Process):
         (home / "prometheus.yml").write_text(json.dumps(settings))
 
     def command_line(self):
-        flags = {"config.file": self.home / "prometheus.yml", "storage.tsdb.path": self.home / "tsdb", "web.listen-address": self.address}
-        return ["prometheus", *(f"--{name}={value}" for name, value in flags.items())]
+        files = [f"--config.file={self.home}/prometheus.yml", f"--storage.tsdb.path={self.home}/tsdb"]
+        return ["prometheus", *files, f"--web.listen-address={self.address}"]
 
     def is_ready(self):
         return fetch(self.address, "/-/ready")
 
     def query(self, expression):
-        return fetch(self.address, f"/api/v1/query?query={expression}").json()["data"]["result"]
+        return request(self.address, "GET", f"/api/v1/query?query={expression}").json()["data"]["result"]
 
     def alerts(self, severity):
         """The alerts that are pending or firing."""
-        found = [alert["labels"] for alert in fetch(self.address, "/api/v1/alerts").json()["data"]["alerts"]]
+        found = [alert["labels"] for alert in request(self.address, "GET", "/api/v1/alerts").json()["data"]["alerts"]]
         return {labels["alertname"] for labels in found if labels["severity"] == severity}

@@ -28,10 +28,15 @@ pub fn api_keys(keys: impl IntoIterator<Item = (u64, String, String)>, now: u64)
         keys.into_iter().filter(|(expires, ..)| expires.abs_diff(now) <= KEY_NOTICE).collect();
     keys.sort_by_cached_key(|(expires, id, _)| (expires.abs_diff(now), id.clone()));
     keys.dedup();
-    let remedy = "on the CA host, replace it with `lineside keys create`, then `lineside keys revoke` it";
+    let remedy = "on the CA host, create a new key for its client, then run";
     let mut messages: Vec<_> = keys
         .iter()
-        .map(|(expires, id, name)| format!("the API key {name:?} ({id}) {}: {remedy}", when(*expires, now)))
+        .map(|(expires, id, name)| {
+            format!(
+                "the API key {name:?} ({id}) {}: {remedy} `lineside keys revoke {id}`",
+                when(*expires, now)
+            )
+        })
         .collect();
     if messages.len() > DIAGNOSTICS_PER_SUBJECT_MAX {
         let more = messages.drain(DIAGNOSTICS_PER_SUBJECT_MAX - 1..).count();
