@@ -19,7 +19,8 @@ const browserPath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -
 const quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run", "--disable-quic"];
 // Chromium takes no certificate from the environment.
 const ofPlant = IS_PLANT ? ["--ignore-certificate-errors", `--host-resolver-rules=MAP ${HOST} 127.0.0.1, MAP *.internal 127.0.0.1`] : [];
-export const browser = await chromium.launch({ executablePath: browserPath, args: [...quiet, ...ofPlant] });
+const LAUNCH = { executablePath: browserPath, args: [...quiet, ...ofPlant] };
+export const browser = await chromium.launch(LAUNCH);
 /** The faults of all tabs since the last test. @type {string[]} */
 export const faults = [];
 export const assertNoFaults = () => assert.deepEqual(faults.splice(0), []);
@@ -33,9 +34,13 @@ export const testOutsidePlant = IS_PLANT ? () => {} : test;
 /** By tab, its responses with a status of 400 or more. */
 const errorResponses = new WeakMap();
 
-/** A tab that writes down what must not happen in it. In a plant it is a guest's, unless it has a login link or `isKeyless`. */
-export async function open(address, { isKeyless = false, ...options } = {}) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, locale: "en-GB", ...options });
+/**
+ * A tab that writes down what must not happen in it. In a plant it is a guest's, unless it has a login link or `isKeyless`.
+ * With a `profile`, a directory, it is in a browser of its own, which keeps its storage there.
+ */
+export async function open(address, { isKeyless = false, profile = "", ...options } = {}) {
+  const settings = { viewport: { width: 1280, height: 800 }, locale: "en-GB", ...options };
+  const context = await (profile ? chromium.launchPersistentContext(profile, { ...LAUNCH, ...settings }) : browser.newContext(settings));
   // To see a change without a build: the files of the page as they are now.
   if (process.env.LINESIDE_PAGE_FILES) {
     await context.route("**/page/*.{js,css}", (route) => route.fulfill({ path: join(ROOT, "gateway/web", route.request().url().split("/").at(-1)) }));
