@@ -235,6 +235,52 @@ def test_a_full_destination_is_a_problem_and_keeps_its_backups(tmp_path, nas, sm
 
 
 @pytest.mark.full
+def test_an_explicit_keep_frees_a_full_destination(tmp_path, nas, small_disk):
+    nas[0] = small_disk / "press"
+    with Member(tmp_path) as press:
+        whole = lambda: [row["number"] for row in press.command("backup", "verify", *nas)]
+        for _ in range(3):
+            fill(press, 2)
+            # So that no two of them share a pack.
+            press.command("backup", *nas, "--keep", "3", "--full")
+        fill(press, 2)
+        failed = press.run("backup", *nas)
+        assert failed.returncode == 1 and "--keep N" in failed.stderr and whole() == [1, 2, 3], failed
+        assert press.command("backup", *nas, "--keep", "3")["deleted"] == [1]
+        assert whole() == [2, 3, 4]
+
+        # Not a byte is free, and the new backup does not fit even beside only one other.
+        subprocess.run(["dd", "if=/dev/zero", f"of={small_disk}/filler", "bs=4k"], capture_output=True, check=False)
+        fill(press, 16)
+        failed = press.run("backup", *nas, "--keep", "1")
+        assert failed.returncode == 1 and "backup 2, 3 was deleted" in failed.stderr and whole() == [4], failed
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fault", ["damaged", "lacking"])
+def test_a_full_destination_keeps_the_last_good_copy(tmp_path, nas, small_disk, fault):
+    nas[0] = small_disk / "press"
+    with Member(tmp_path) as press:
+        pass
+    for _ in range(2):
+        fill(press, 2)
+        press.command("backup", *nas)
+    before = set((nas[0] / "packs").iterdir())
+    fill(press, 2)
+    if fault == "lacking":
+        (press.data_dir / "ca/registry.json").write_text("damaged")
+    assert press.run("backup", *nas, "--full").returncode == (3 if fault == "lacking" else 0)
+    if fault == "damaged":
+        pack = max(set((nas[0] / "packs").iterdir()) - before, key=os.path.getsize)
+        os.truncate(pack, pack.stat().st_size - 1)
+    fill(press, 16)
+    failed = press.run("backup", *nas, "--keep", "1")
+    assert failed.returncode == 1 and "backup 1 was deleted" in failed.stderr, failed
+    assert [row["number"] for row in press.command("backup", "list", *nas)] == [2, 3]
+    press.command("backup", "drill", *nas, "--backup", "2")
+
+
+@pytest.mark.full
 def test_a_killed_backup_leaves_the_earlier_ones_whole(tmp_path, nas):
     def kill_after(press, directory, count):
         """Kills a backup once it has so many new files in a directory of the destination."""

@@ -63,7 +63,7 @@ def test_a_damaged_database_and_ca_are_reported_and_keep_their_last_good_copies(
     assert made.returncode == 3 and made.stderr.count("its last good copy is kept") == 2, made
     assert "deleted backup 1" in made.stdout
     new = spare(tmp_path)
-    new.command("restore", *nas)
+    assert new.run("restore", *nas).returncode == 3
     with new:
         assert len(records(new, key)) == 3
 

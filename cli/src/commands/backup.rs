@@ -12,7 +12,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use lineside_backup::{Attempts, BackupError, Destination, Status, StatusFile, Summary};
+use lineside_backup::{Attempts, BackupError, Destination, Gap, Status, StatusFile, Summary};
 use serde_json::{Value, json};
 
 use self::access::{failure, watched};
@@ -25,6 +25,12 @@ use crate::{
 };
 
 const UNREADABLE: &str = "the backups cannot be read";
+
+const INCOMPLETE_REMEDY: &str = "on the member, remove the cause and make a new backup; `lineside backup list` shows \
+    which backups are complete";
+
+/// A backup's number, and what is known of it.
+type Listed = (u64, Result<(Summary, Vec<Gap>), BackupError>);
 
 /// `lineside backup`.
 #[derive(Debug, Args)]
@@ -82,38 +88,52 @@ impl DestinationArgs {
         })
     }
 
-    /// Lists the backups, and fails if one of them cannot be read.
+    /// Lists the backups, and fails if one of them cannot be read, or is to be verified and is incomplete.
     fn show(&self, verifies: bool) -> Outcome {
         let config = self.settings.clone().load(Vec::new())?.config;
         let directory = self.directory(&config)?;
         let passphrase = access::passphrase(self.passphrase_file.as_deref(), &config, || false)?;
         let scratch = std::env::temp_dir().join(format!("lineside-verify-{:016x}", rand::random::<u64>()));
-        let read = move |progress| {
+        let read = move |progress| -> Result<Vec<Listed>, BackupError> {
             let destination = Destination::open(&directory, &passphrase, progress)?;
-            if verifies {
-                return lineside_backup::verify(&destination, &scratch);
-            }
-            Ok(destination
-                .numbers()?
-                .into_iter()
-                .map(|number| (number, destination.summary(number)))
-                .collect())
+            let summaries = if verifies {
+                lineside_backup::verify(&destination, &scratch)?
+            } else {
+                destination
+                    .numbers()?
+                    .into_iter()
+                    .map(|number| (number, destination.summary(number)))
+                    .collect()
+            };
+            let listed = summaries.into_iter().map(|(number, summary)| {
+                (number, summary.and_then(|summary| Ok((summary, destination.gaps(number, &scratch)?))))
+            });
+            // The retention may have deleted one meanwhile.
+            Ok(listed.filter(|(_, backup)| !matches!(backup, Err(BackupError::Missing(_)))).collect())
         };
         let backups = watched(read, |_| {}).flatten().map_err(|error| failure(UNREADABLE, &error))?;
         if verifies {
             note_damage(&config.data_dir(), &self.directory(&config)?, &backups);
         }
 
-        let mut table = Table::new(["BACKUP", "TIME", "MEMBER", "FILES", "SIZE", "COPIED"]).right([3, 4, 5]);
-        let (mut rows, mut wrong) = (Vec::<Value>::new(), Vec::new());
+        let mut table =
+            Table::new(["BACKUP", "TIME", "MEMBER", "FILES", "SIZE", "COPIED", "CONTENT"]).right([3, 4, 5]);
+        let (mut rows, mut wrong, mut incomplete) = (Vec::<Value>::new(), Vec::new(), Vec::new());
+        let mut details = String::new();
         for (number, backup) in &backups {
             match backup {
-                Ok(backup) => {
+                Ok((backup, gaps)) => {
                     let (time, name, files) =
                         (utc(backup.time), backup.name.clone(), backup.files.to_string());
                     let (bytes, copied) = (size(backup.bytes), size(backup.copied_bytes));
-                    table.row([number.to_string(), time, name, files, bytes, copied]);
-                    rows.push(json!(backup));
+                    let content = if gaps.is_empty() { "complete" } else { "incomplete" };
+                    table.row([number.to_string(), time, name, files, bytes, copied, content.to_owned()]);
+                    details
+                        .extend(gaps.iter().map(|gap| format!("backup {number}: {}\n", describe_gap(gap))));
+                    incomplete.extend((!gaps.is_empty()).then(|| number.to_string()));
+                    let mut row = json!(backup);
+                    row["gaps"] = json!(gaps);
+                    rows.push(row);
                 }
                 Err(error) => {
                     wrong.push((number, error));
@@ -121,13 +141,21 @@ impl DestinationArgs {
                 }
             }
         }
-        let mut text = table.to_string();
+        let mut text = format!("{table}{details}");
         if verifies {
-            let _never_fails =
-                writeln!(text, "{} of {} are whole", backups.len() - wrong.len(), backups.len());
+            let whole = backups.len() - wrong.len() - incomplete.len();
+            let _never_fails = writeln!(text, "{whole} of {} are whole", backups.len());
         }
         self.format.output.write(text, &rows)?;
-        let Some((_, newest)) = wrong.last() else { return Ok(Exit::Ok) };
+        let Some((_, newest)) = wrong.last() else {
+            if !verifies || incomplete.is_empty() {
+                return Ok(Exit::Ok);
+            }
+            let what = format!("these backups are incomplete: {}", incomplete.join(", "));
+            let is_mended = matches!(backups.last(), Some((_, Ok((_, gaps)))) if gaps.is_empty());
+            let remedy = if is_mended { "use the newest, which is whole" } else { INCOMPLETE_REMEDY };
+            return Err(Failure::new(Exit::Degraded, what, "", remedy));
+        };
         let numbers: Vec<_> = wrong.iter().map(|(number, _)| number.to_string()).collect();
         let remedy = match newest {
             BackupError::Damaged(_) => {
@@ -141,13 +169,30 @@ impl DestinationArgs {
     }
 }
 
+/// Says what a backup lacks, and from when the copy is that it has instead.
+fn describe_gap(gap: &Gap) -> String {
+    let text = match gap.copy_time {
+        Some(time) => format!("{gap}, from {}", utc(time)),
+        None if gap.has_copy => format!("{gap}, from an earlier backup of unknown date"),
+        None => gap.to_string(),
+    };
+    text.replace(char::is_control, "?")
+}
+
+/// The notes of a backup that are not about its gaps.
+fn other_notes<'a>(backup: &'a Summary, gaps: &[Gap]) -> impl Iterator<Item = &'a String> + use<'a> {
+    let of_gaps = Vec::from_iter(gaps.iter().map(Gap::to_string));
+    backup.notes.iter().filter(move |note| !of_gaps.contains(note))
+}
+
 /// Tells this machine's member that its newest backup is damaged, so that `status` says so and a schedule makes another.
-fn note_damage(data_dir: &Path, directory: &Path, backups: &[(u64, Result<Summary, BackupError>)]) {
+fn note_damage(data_dir: &Path, directory: &Path, backups: &[Listed]) {
     let Some((_, Err(error @ BackupError::Damaged(_)))) = backups.last() else { return };
     let Some(known) = Status::read(data_dir).ok().and_then(|status| status.at(directory).succeeded) else {
         return;
     };
-    let whole = backups.iter().rev().find_map(|(_, backup)| Some(backup.as_ref().ok()?.time));
+    let mut readable = backups.iter().filter_map(|(_, backup)| backup.as_ref().ok());
+    let whole = readable.rfind(|(_, gaps)| gaps.is_empty()).map(|(backup, _)| backup.time);
     let failed = Some((create::unix_time(), format!("{error}: make a new one")));
     // Without any time, an unmounted directory would pass for a new one.
     let attempts = Attempts { succeeded: whole.or(Some(known)), failed, note: None };

@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rusqlite::ErrorCode;
+
 use crate::{
     BackupError, Progress, Sources,
     destination::Chunk,
@@ -140,6 +142,10 @@ impl<'a, 'b> Capture<'a, 'b> {
         let source = self.data_dir.join(database);
         let why = match take(&source, self.progress) {
             Ok(None) if source.exists() && self.index.get(database)?.is_some() => "it is empty".to_owned(),
+            Ok(None) if has_files(&self.data_dir.join(files)) => "it is missing or empty".to_owned(),
+            Err(BackupError::Database(error)) if error.sqlite_error_code() == Some(ErrorCode::DiskFull) => {
+                "its disk has no room for a snapshot".to_owned()
+            }
             Err(BackupError::Database(error)) => format!("it is damaged: {error}"),
             Err(BackupError::Io { error, .. }) => error.to_string(),
             taken => return taken,
@@ -299,6 +305,13 @@ impl<'a, 'b> Capture<'a, 'b> {
             self.found.notes.push(note);
         }
     }
+}
+
+fn has_files(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.any(|entry| {
+        entry.file_type().is_ok_and(|kind| kind.is_file() || kind.is_dir() && has_files(&entry.path()))
+    })
 }
 
 fn inode(metadata: &Metadata) -> (u64, u64) {

@@ -14,10 +14,11 @@ use lineside_wire::{ClusterId, NodeId};
 use serde::Serialize;
 
 use crate::{
-    BackupError, Destination, Progress, Scratch, Sources, Summary,
+    BackupError, Destination, Gap, Progress, Scratch, Sources, Summary,
     capture::{Capture, Findings},
     destination::{Chunk, Manifest},
     error::{At as _, Result, if_whole},
+    gaps,
     index::Index,
     layout,
     packs::{Content, PackReader, PackWriter},
@@ -27,8 +28,8 @@ use crate::{
 /// In the data directory, where the index is while it changes.
 const SCRATCH: &str = "run/backup";
 
-/// Most damaged sources that are named.
-const DAMAGED_MAX: usize = 20;
+/// The space that an index needs to grow in one backup, as a rule: that of 50,000 new files.
+const INDEX_GROWTH_BYTES: u64 = 16 << 20;
 
 /// What is backed up, and where.
 #[derive(Clone, Debug)]
@@ -75,7 +76,7 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retention {
-    /// It replaces the stored one.
+    /// It replaces the stored one. At a full destination, the backups that the new one displaces are deleted first.
     #[default]
     Set,
     /// It is stored if there is none.
@@ -97,12 +98,14 @@ pub struct Created {
     pub deleted: Vec<u64>,
     /// What could not be backed up, and why. These are among the notes, too.
     pub damaged: Vec<String>,
+    /// The same as data, which the backup stores.
+    pub gaps: Vec<Gap>,
 }
 
 /// Makes a backup.
 ///
 /// # Errors
-/// No backup was added, and the earlier ones are as they were.
+/// No backup was added. The earlier ones are as they were, but for those that the error names as deleted.
 pub fn create(order: &Order, passphrase: &str, progress: Progress) -> Result<Summary> {
     Ok(create_with(order, &Options::default(), passphrase, progress)?.summary)
 }
@@ -145,6 +148,69 @@ pub fn create_with(
 /// Makes a backup at an opened destination.
 pub(crate) fn add(destination: &Destination, order: &Order, options: &Options) -> Result<Created> {
     let _lock = destination.lock()?;
+    let full = match attempt(destination, order, options) {
+        Err(error) if options.retention == Retention::Set && error.is_full(&order.directory) => error,
+        made => return made,
+    };
+    // The new backup counts as one of those that stay. The empty path stands for all files.
+    let keep = NonZeroU32::new(order.keep.get() - 1).unwrap_or(NonZeroU32::MIN);
+    let mut deleted = Vec::new();
+    let pruned = prune(destination, order, keep, [PathBuf::new()].into(), &mut deleted);
+    if deleted.is_empty() {
+        return pruned.and(Err(full));
+    }
+    match pruned.and_then(|_| attempt(destination, order, options)) {
+        Ok(created) => Ok(Created { deleted: [deleted, created.deleted].concat(), ..created }),
+        Err(error) => {
+            let (path, kind, why) = match error {
+                BackupError::Io { path, error } => (path, error.kind(), error.to_string()),
+                other => (order.directory.clone(), io::ErrorKind::Other, other.to_string()),
+            };
+            Err(io::Error::new(kind, format!("{why}, after backup {} was deleted for room", join(&deleted))))
+                .at(&path)
+        }
+    }
+}
+
+/// Deletes all but the newest `keep` backups and those with the last good copy of something at or below the `wanted`
+/// paths. Returns the older ones that stay for that.
+fn prune(
+    destination: &Destination,
+    order: &Order,
+    keep: NonZeroU32,
+    wanted: BTreeSet<PathBuf>,
+    deleted: &mut Vec<u64>,
+) -> Result<Vec<u64>> {
+    let manifests = destination.manifests()?;
+    let old = Vec::from_iter(manifests.keys().rev().skip(keep.get() as usize).copied());
+    let mut spared = Vec::new();
+    if !old.is_empty() {
+        let newest = manifests.into_values().flatten().next_back();
+        spared = scrub::last_copies(destination, wanted, &scratch_path(order, newest.as_ref()))?;
+        spared.retain(|number| old.contains(number));
+    }
+    destination.prune(keep, &spared, deleted)?;
+    Ok(spared)
+}
+
+/// Where an index is unpacked. A member whose disk is full needs its backup most.
+fn scratch_path(order: &Order, previous: Option<&Manifest>) -> PathBuf {
+    let bytes: u64 = previous.iter().flat_map(|it| &it.index).map(|chunk| u64::from(chunk.bytes)).sum();
+    let free = rustix::fs::statvfs(&order.data_dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    // The list of the paths that were seen is at most as large as the index.
+    if free.is_ok_and(|free| free < 2 * bytes + INDEX_GROWTH_BYTES) {
+        std::env::temp_dir().join(format!("lineside-backup-{:016x}", rand::random::<u64>()))
+    } else {
+        order.data_dir.join(SCRATCH)
+    }
+}
+
+fn join(numbers: &[u64]) -> String {
+    Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ")
+}
+
+/// Makes a backup at a locked destination, and then applies the retention.
+fn attempt(destination: &Destination, order: &Order, options: &Options) -> Result<Created> {
     let manifests = destination.manifests()?;
     // The manifests may be elsewhere, and all packs would be deleted as unused.
     if manifests.is_empty() && order.expects_backups {
@@ -159,7 +225,7 @@ pub(crate) fn add(destination: &Destination, order: &Order, options: &Options) -
         return Err(BackupError::Foreign(name.clone()));
     }
     // What a killed or failed backup has left may be just what fills the destination.
-    let clean = || destination.prune(NonZeroU32::MAX, &mut Vec::new());
+    let clean = || destination.prune(NonZeroU32::MAX, &[], &mut Vec::new());
     clean()?;
     previous.iter().try_for_each(|manifest| destination.check_copies(manifest))?;
     destination.repair_copies()?;
@@ -172,10 +238,20 @@ pub(crate) fn add(destination: &Destination, order: &Order, options: &Options) -
     let (mut created, may_prune) = written.inspect_err(|_| drop(clean()))?;
     let pruned = match created.keep {
         Some(_) if !may_prune => Err("they may have the last good copy of what is damaged".to_owned()),
-        Some(keep) => destination.prune(keep, &mut created.deleted).map_err(|error| error.to_string()),
-        None => Ok(()),
+        Some(keep) => {
+            // This run has not read the copies that it took over.
+            let carried = created.gaps.iter().map(|gap| gap.path.clone()).collect();
+            prune(destination, order, keep, carried, &mut created.deleted).map_err(|error| error.to_string())
+        }
+        None => Ok(Vec::new()),
     };
-    created.summary.notes.extend(pruned.err().map(|why| format!("old backups were not deleted: {why}")));
+    created.summary.notes.extend(match pruned {
+        Ok(spared) if spared.is_empty() => None,
+        Ok(spared) => {
+            Some(format!("backup {} stays: it has the last good copy of what is damaged", join(&spared)))
+        }
+        Err(why) => Some(format!("old backups were not deleted: {why}")),
+    });
     Ok(created)
 }
 
@@ -192,7 +268,7 @@ impl Run<'_> {
     /// Returns the backup, and whether it has a good copy of everything, so that older ones may go.
     fn write(&self) -> Result<(Created, bool)> {
         let Self { destination, order, options, .. } = *self;
-        let scratch = Scratch::new(order.data_dir.join(SCRATCH))?;
+        let scratch = Scratch::new(scratch_path(order, self.previous))?;
         let (index, base) = self.load_index(&scratch)?;
         let mut packs = PackWriter::new(destination, base)?;
         let (member, place) =
@@ -203,10 +279,10 @@ impl Run<'_> {
 
         let mut manifest = self.empty_manifest();
         let found = destination.take_damage();
-        let lines = Vec::from_iter(damaged.iter().take(DAMAGED_MAX).map(|(path, (why, is_kept))| {
-            let copy = if *is_kept { "its last good copy is kept" } else { "this backup has no good copy" };
-            format!("{} cannot be backed up ({why}): {copy}", path.display())
-        }));
+        let mut gaps = gaps::list(&damaged);
+        gaps::date(&mut gaps, destination, base.map_or(0, |base| base.summary.number), &index)?;
+        let lines = Vec::from_iter(gaps.iter().map(Gap::to_string));
+        manifest.gaps = Some(gaps.clone());
         let repaired =
             found.first().map(|first| format!("the destination was damaged ({first}): check its disk"));
         manifest.summary.notes = lines.iter().cloned().chain(repaired).chain(notes).collect();
@@ -231,10 +307,16 @@ impl Run<'_> {
             .map_err(|error| io::Error::other(error.to_string()))
             .at(&order.directory)?;
 
-        let is_whole = damaged.values().all(|(_, is_kept)| *is_kept)
+        let is_whole = gaps.iter().all(|gap| gap.has_copy)
             && !manifest.packs.keys().any(|pack| destination.is_marked_damaged(*pack));
         Ok((
-            Created { summary: manifest.summary, keep: manifest.keep, deleted: Vec::new(), damaged: lines },
+            Created {
+                summary: manifest.summary,
+                keep: manifest.keep,
+                deleted: Vec::new(),
+                damaged: lines,
+                gaps,
+            },
             is_whole,
         ))
     }
@@ -303,6 +385,7 @@ impl Run<'_> {
             vital,
             keep,
             addresses: known.unwrap_or(&options.addresses).clone(),
+            gaps: None,
         }
     }
 }

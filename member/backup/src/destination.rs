@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    BackupError, Progress, Sources,
+    BackupError, Gap, Progress, Sources,
     error::{At as _, Result, if_found, if_whole, read_at},
     index::Entry,
 };
@@ -118,6 +118,9 @@ pub(crate) struct Manifest {
     /// Where the member listened.
     #[serde(default)]
     pub(crate) addresses: Vec<SocketAddr>,
+    /// `None` up to 0.6.0: use [`Destination::gaps`].
+    #[serde(default)]
+    pub(crate) gaps: Option<Vec<Gap>>,
 }
 
 impl Destination {
@@ -323,13 +326,14 @@ impl Destination {
         copies(path).iter().try_for_each(|file| disk::write_new(file, &bytes, SECRET_MODE).at(file))
     }
 
-    /// Deletes what is older than the newest `keep` readable backups, and then the packs that no backup uses. The
-    /// backups are added to `deleted`.
-    pub(crate) fn prune(&self, keep: NonZeroU32, deleted: &mut Vec<u64>) -> Result<()> {
+    /// Deletes what is older than the newest `keep` readable backups and not `spared`, and then the packs that no
+    /// backup uses. The backups are added to `deleted`.
+    pub(crate) fn prune(&self, keep: NonZeroU32, spared: &[u64], deleted: &mut Vec<u64>) -> Result<()> {
         let mut old = self.manifests()?;
         let mut readable = old.iter().rev().filter(|(_, manifest)| manifest.is_some());
         let oldest = readable.nth(keep.get() as usize - 1).map_or(0, |(number, _)| *number);
-        let kept = old.split_off(&oldest);
+        let mut kept = old.split_off(&oldest);
+        kept.extend(spared.iter().filter_map(|number| old.remove_entry(number)));
         for number in old.into_keys() {
             remove(self.manifest_path(number))?;
             deleted.push(number);

@@ -10,7 +10,7 @@ use lineside_certs::DataKey;
 
 pub(crate) type Result<T> = std::result::Result<T, BackupError>;
 
-/// Why a backup cannot be made or read. The earlier backups are as they were.
+/// Why a backup cannot be made or read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The directory is missing, or has no backup.
@@ -49,8 +49,11 @@ pub enum BackupError {
     /// Another backup has the data directory or the destination.
     #[error("another backup is running")]
     Busy,
-    /// No read or write ended for so long.
-    #[error("a disk or the mount has not responded for {} s", .0.as_secs())]
+    /// No read or write ended for so long. A backup has the lowest priority, so it may also have had no CPU time.
+    #[error(
+        "no progress for {} s: either a disk or the mount has not responded, or other programs take all CPU time",
+        .0.as_secs()
+    )]
     Hung(Duration),
     /// The system refused.
     #[error("{}: {error}", path.display())]
@@ -66,6 +69,13 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Whether a write below `directory` has failed for lack of space.
+    #[must_use]
+    pub fn is_full(&self, directory: &Path) -> bool {
+        matches!(self, Self::Io { path, error } if path.starts_with(directory)
+            && matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    }
+
     /// What to do about it.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
@@ -88,7 +98,7 @@ impl BackupError {
             }
             Self::Outside(_) => "use a copy of the backup that has only its own files, and no links",
             Self::Changing(_) | Self::Busy => "try again later",
-            Self::Hung(_) => "check the mount and its server",
+            Self::Hung(_) => "check the mount and its server, and this machine's load",
             Self::Io { error, .. } => match error.kind() {
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free space there",
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

@@ -8,13 +8,14 @@ use std::{
 };
 
 use lineside_disk::SECRET_MODE;
+use rusqlite::Connection;
 
 use crate::{
-    BackupError, Destination, Scratch, Summary,
+    BackupError, Destination, Gap, Scratch, Summary,
     destination::Manifest,
     error::{At as _, Result, if_found, if_whole},
     index::{Entry, Index},
-    layout::{self, LEFTOVERS, MODELS},
+    layout::{self, IMAGES, LEFTOVERS, MODELS, RECORDS},
     packs::PackReader,
 };
 
@@ -31,6 +32,10 @@ pub struct Salvaged {
     pub lost: Vec<String>,
     /// The damaged files of the destination, also those whose second copy is whole.
     pub damage: Vec<String>,
+    /// What the backup lacks, or has only from an earlier run.
+    pub gaps: Vec<Gap>,
+    /// What the member must not use because of a gap, and where it is now.
+    pub leftovers: Vec<String>,
 }
 
 /// Writes the files of a backup into an empty directory, durably. `scratch` is a free path.
@@ -38,7 +43,7 @@ pub struct Salvaged {
 /// # Errors
 /// The backup is missing, damaged or newer, or the disk refuses. Some files may have been written.
 pub fn extract(destination: &Destination, number: u64, to: &Path, scratch: &Path) -> Result<Summary> {
-    let Salvaged { summary, lost, damage } = salvage(destination, number, to, scratch)?;
+    let Salvaged { summary, lost, damage, .. } = salvage(destination, number, to, scratch)?;
     if lost.is_empty() { Ok(summary) } else { Err(BackupError::Damaged(damage.join(", "))) }
 }
 
@@ -50,6 +55,7 @@ pub fn salvage(destination: &Destination, number: u64, to: &Path, scratch: &Path
     let (manifest, mut files) = (restorable(destination, number)?, Vec::new());
     let mut writer = Writer::new(destination, &manifest, to)?;
     writer.write_vital(&manifest, scratch)?;
+    let (gaps, mut leftovers) = (destination.gaps(number, scratch)?, Vec::new());
     let scratch = Scratch::new(scratch.to_owned())?;
     let lost = if let Some(index) = if_whole(Index::load(&mut writer.packs, &manifest.index, scratch.path()))?
     {
@@ -61,6 +67,11 @@ pub fn salvage(destination: &Destination, number: u64, to: &Path, scratch: &Path
             }
             Ok(())
         })?;
+        let lacking = Vec::from_iter(gaps.iter().filter(|gap| !gap.has_copy).map(|gap| gap.path.clone()));
+        leftovers = set_aside(to, &lacking)?;
+        if gaps.iter().any(|gap| gap.path == Path::new(RECORDS)) && to.join(RECORDS).exists() {
+            leftovers.extend(set_aside_later_images(to, &index)?);
+        }
         set_aside(to, &files)?
             .into_iter()
             .chain(files.iter().map(|name| name.display().to_string()))
@@ -69,7 +80,13 @@ pub fn salvage(destination: &Destination, number: u64, to: &Path, scratch: &Path
         vec!["all models, images, records and jobs, since their index is damaged".to_owned()]
     };
     rustix::fs::syncfs(&writer.root).at(to)?;
-    Ok(Salvaged { summary: manifest.summary.clone(), lost, damage: destination.take_damage() })
+    Ok(Salvaged {
+        summary: manifest.summary.clone(),
+        lost,
+        damage: destination.take_damage(),
+        gaps,
+        leftovers,
+    })
 }
 
 /// Writes only the CA, the identity, the settings and the secrets, and does not wait for the disk.
@@ -138,16 +155,50 @@ fn set_aside(root: &Path, lost: &[PathBuf]) -> Result<Vec<String>> {
         for entry in if_found(fs::read_dir(root.join(top))).at(root)?.into_iter().flatten() {
             let name = top.join(entry.at(root)?.file_name());
             if lost.iter().any(|file| layout::depends_on(&name, file)) {
-                let aside = root.join(LEFTOVERS).join(&name);
-                create_directory(&root.join(LEFTOVERS).join(top))?;
-                // An earlier restore may have left the same there.
-                drop(fs::remove_dir_all(&aside));
-                fs::rename(root.join(&name), &aside).at(&aside)?;
-                moved.push(format!("{} (what is left of it is in {LEFTOVERS})", name.display()));
+                let aside = leftover_path(root, &name);
+                move_within(root, &name, &aside)?;
+                moved.push(format!("{} (what is left of it is in {})", name.display(), aside.display()));
             }
         }
     }
     Ok(moved)
+}
+
+/// Moves the images that are newer than the records' database, and names them. The member would delete them.
+fn set_aside_later_images(root: &Path, index: &Index) -> Result<Option<String>> {
+    let sql = "SELECT coalesce(max(sequence), 0) FROM records";
+    let last: i64 = Connection::open(root.join(RECORDS))?.query_row(sql, (), |row| row.get(0))?;
+    let (aside, mut count) = (leftover_path(root, Path::new(IMAGES)), 0_u64);
+    index.for_each(|name, entry| {
+        let sequence = name.file_stem().and_then(|stem| stem.to_str()?.parse::<i64>().ok());
+        let is_later = entry.stamp.is_some() && sequence > Some(last);
+        if let Ok(below) = name.strip_prefix(IMAGES)
+            && is_later
+            && root.join(name).exists()
+        {
+            move_within(root, name, &aside.join(below))?;
+            count += 1;
+        }
+        Ok(())
+    })?;
+    Ok((count > 0).then(|| format!("{count} images without a record (they are in {})", aside.display())))
+}
+
+/// A free path for what is left of `name`. An earlier restore may have left the same.
+fn leftover_path(root: &Path, name: &Path) -> PathBuf {
+    let first = Path::new(LEFTOVERS).join(name);
+    let (mut path, mut number) = (first.clone(), 1_u32);
+    while root.join(&path).exists() {
+        number += 1;
+        path = first.with_added_extension(number.to_string());
+    }
+    path
+}
+
+fn move_within(root: &Path, from: &Path, to: &Path) -> Result<()> {
+    let to = root.join(to);
+    create_directory(to.parent().unwrap_or(root))?;
+    fs::rename(root.join(from), &to).at(&to)
 }
 
 /// Returns the manifest of a backup that this release can restore. The destination's notes of damage begin anew.

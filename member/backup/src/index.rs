@@ -23,6 +23,9 @@ const SCHEMA: &str = "PRAGMA main.synchronous = OFF; PRAGMA work.synchronous = O
     CREATE TABLE work.seen (path BLOB PRIMARY KEY, pass INTEGER NOT NULL) WITHOUT ROWID;
     BEGIN";
 
+/// Selects a path and all below it, with the parameters of [`within`].
+const WITHIN: &str = "path = ? OR (path >= ? AND path < ?)";
+
 /// A file or a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
@@ -65,12 +68,22 @@ impl Index {
         Ok(self.db.prepare_cached(sql)?.execute((bytes(path), pass))? > 0)
     }
 
-    /// Keeps the entries of a path and of all below it as the last backup had them. Returns whether there are any.
+    /// Keeps the entries of a path and of all below it as the last backup had them. Returns whether any is a file.
     pub(crate) fn carry_over(&self, path: &Path) -> Result<bool> {
-        // A zero follows the slash in ASCII.
-        let [first, end] = [b"/", b"0"].map(|next| [bytes(path), next].concat());
-        let sql = "REPLACE INTO seen SELECT path, 0 FROM files WHERE path = ? OR (path >= ? AND path < ?)";
-        Ok(self.db.execute(sql, (bytes(path), first, end))? > 0)
+        self.db
+            .execute(&format!("REPLACE INTO seen SELECT path, 0 FROM files WHERE {WITHIN}"), within(path))?;
+        self.has_files(path)
+    }
+
+    /// Whether a path is a file, or has one below it.
+    pub(crate) fn has_files(&self, path: &Path) -> Result<bool> {
+        let mut select = self.db.prepare_cached(&format!("SELECT entry FROM files WHERE {WITHIN}"))?;
+        for json in select.query_map(within(path), |row| row.get::<_, Vec<u8>>(0))? {
+            if decode(&json?)?.stamp.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Removes the paths that neither this pass nor one below 1 has found. Returns whether there were any.
@@ -115,6 +128,11 @@ impl Index {
         self.db.execute_batch("COMMIT")?;
         Ok(self.path)
     }
+}
+
+fn within(path: &Path) -> [Vec<u8>; 3] {
+    // A zero follows the slash in ASCII.
+    ["", "/", "0"].map(|next| [bytes(path), next.as_bytes()].concat())
 }
 
 fn bytes(path: &Path) -> &[u8] {

@@ -1,6 +1,10 @@
 //! Reads stored data to find damage: all of it for `verify`, and a rotating share in each backup.
 
-use std::{collections::HashSet, io, path::Path};
+use std::{
+    collections::{BTreeSet, HashSet},
+    io,
+    path::{Path, PathBuf},
+};
 
 use crate::{
     BackupError, Destination, Progress, Scratch, Summary,
@@ -8,6 +12,7 @@ use crate::{
     error::{Result, if_whole},
     extract::{check_path, restorable},
     index::Index,
+    layout,
     packs::PackReader,
 };
 
@@ -69,6 +74,54 @@ fn verify_one(
         _ => format!("it has lost {count} files, among them {}", lost.join(", ")),
     };
     Err(BackupError::Damaged(format!("{}; {loss}", damage.join(", "))))
+}
+
+/// Returns the backups that have the newest good copy of something at or below the `wanted` paths. It reads each copy.
+pub(crate) fn last_copies(
+    destination: &Destination,
+    mut wanted: BTreeSet<PathBuf>,
+    scratch: &Path,
+) -> Result<Vec<u64>> {
+    let mut needed = Vec::new();
+    for number in destination.numbers()?.into_iter().rev() {
+        if wanted.is_empty() {
+            break;
+        }
+        if let Some(left) = if_whole(without_copy(destination, number, &wanted, scratch))?.flatten() {
+            needed.push(number);
+            wanted = left;
+        }
+    }
+    Ok(needed)
+}
+
+/// Returns what a backup has no good copy of among the `wanted` paths, or `None` if it has none at all.
+fn without_copy(
+    destination: &Destination,
+    number: u64,
+    wanted: &BTreeSet<PathBuf>,
+    scratch: &Path,
+) -> Result<Option<BTreeSet<PathBuf>>> {
+    let wanted_as = |path: &Path| path.ancestors().find_map(|up| wanted.get(up));
+    let gaps = destination.gaps(number, scratch)?.into_iter().filter(|gap| !gap.has_copy);
+    let mut left: BTreeSet<_> = gaps.map(|gap| gap.path).filter(|path| wanted_as(path).is_some()).collect();
+    let (manifest, scratch) = (destination.manifest(number)?, Scratch::new(scratch.to_owned())?);
+    let (mut packs, mut found) = (PackReader::new(destination, &manifest.mirrored), BTreeSet::new());
+    Index::load(&mut packs, &manifest.index, scratch.path())?.for_each(|path, entry| {
+        destination.progress.advance(0);
+        let (item, is_vital) = (wanted_as(path), layout::is_vital(path));
+        if entry.stamp.is_some() && (item.is_some() || is_vital) {
+            match packs.copy(&entry.chunks, &mut io::sink(), path) {
+                Ok(()) => found.extend(item.cloned()),
+                // Without a vital file, nothing of this backup is restored.
+                Err(BackupError::Damaged(_)) if !is_vital => left.extend([path.to_owned()]),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    })?;
+    left.extend(wanted.difference(&found).cloned());
+    Ok((!found.is_empty()).then_some(left))
 }
 
 /// Reads the packs of a backup whose turn it is. The reader marks those that are damaged.

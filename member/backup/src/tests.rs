@@ -1,4 +1,5 @@
 mod damage;
+mod gaps;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

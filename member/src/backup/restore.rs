@@ -9,8 +9,8 @@ use std::{
 };
 
 use lineside_backup::{
-    Attempts, BackupError, Destination, OWN_SETTINGS, RESTORED_DIRECTORY, Salvaged, Scratch, Status, Summary,
-    copy_of, salvage,
+    Attempts, BackupError, Destination, Gap, OWN_SETTINGS, RESTORED_DIRECTORY, Salvaged, Scratch, Status,
+    Summary, copy_of, salvage,
 };
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority, Clock, Credentials, IDENTITY_DIRECTORY, Identity};
 use lineside_discovery::remembered_addresses;
@@ -40,6 +40,8 @@ pub struct Restore {
     status: Status,
     lost: Vec<String>,
     damage: Vec<String>,
+    gaps: Vec<Gap>,
+    leftovers: Vec<String>,
     revocations: Revocations,
     /// `None` for a forced restore, which replaces even a running original.
     original: Option<Original>,
@@ -105,7 +107,7 @@ impl Restore {
         };
         let staged = Scratch::new(data_dir.join("run/restore")).map_err(unreadable)?;
         let index = data_dir.join("run/restore-index");
-        let Salvaged { summary, lost, damage, .. } =
+        let Salvaged { summary, lost, damage, gaps, leftovers, .. } =
             salvage(destination, number, staged.path(), &index).map_err(unreadable)?;
         let revocations = Revocations::read(destination, &numbers, &summary, &index);
         let remembered = remembered_addresses(&staged.path().join(STATE_DIRECTORY));
@@ -122,13 +124,17 @@ impl Restore {
         // When an older backup is restored, the newest may come from yet another machine.
         let newest = numbers.iter().rev().find_map(|number| destination.summary(*number).ok());
         let mut status = Status { replaces: newest.map(|newest| newest.node), ..Status::default() };
-        status.set(directory, Attempts { succeeded: Some(summary.time), ..Attempts::default() });
+        // A backup is as old as its oldest part.
+        let time = gaps.iter().filter_map(|gap| gap.copy_time).fold(summary.time, u64::min);
+        status.set(directory, Attempts { succeeded: Some(time), ..Attempts::default() });
         Ok(Self {
             config,
             summary,
             status,
             lost,
             damage,
+            gaps,
+            leftovers,
             revocations,
             original,
             staged,
@@ -141,6 +147,12 @@ impl Restore {
     #[must_use]
     pub fn lost(&self) -> &[String] {
         &self.lost
+    }
+
+    /// Returns what the backup lacks, or has only from an earlier run.
+    #[must_use]
+    pub fn gaps(&self) -> &[Gap] {
+        &self.gaps
     }
 
     /// Replaces the original even if it is running.
@@ -237,6 +249,7 @@ impl Restore {
         disk::make_private_subdirectory(&restored)?;
         let mut notes = self.adapt_settings(&data_dir)?;
         notes.extend(self.damage.iter().map(|what| format!("the backup is damaged: {what}")));
+        notes.extend(self.leftovers.iter().map(|what| format!("set aside: {what}")));
         notes.extend(self.revocations.unreadable.iter().map(|number| {
             format!("backup {number} is unreadable, so later revocations may be missing: check `lineside keys list`")
         }));

@@ -35,6 +35,9 @@ const RETRY_MAX: Duration = Duration::from_secs(900);
 /// How long a failure at an unscheduled destination is reported, in seconds. Long enough to span a daily cron job.
 const FAILURE_SHOWN_S: u64 = 25 * 3600;
 
+/// The exit code of a backup that was made, but is incomplete.
+const EXIT_INCOMPLETE: i32 = 3;
+
 /// Messages are truncated, because they are gossiped with the member's state.
 const MESSAGE_CHARS_MAX: usize = 400;
 
@@ -50,8 +53,8 @@ impl BackupSchedule {
     pub(crate) async fn run(mut self) -> &'static str {
         let (files, mut status, mut saved) = (FileWorker::default(), Status::default(), None);
         let mut running: Option<BoxFuture<'static, Result<(), String>>> = None;
-        // The last failure of a scheduled backup, which may have exited before writing the status file.
-        let mut failed: Option<(u64, String)> = None;
+        // The start and the failure of the last scheduled backup, which may not have written the status file.
+        let (mut started, mut failed) = (0, None::<(u64, String)>);
         let (mut backoff, mut not_before) = (RETRY_MIN, Instant::now());
         let mut config = Arc::clone(&self.settings.borrow_and_update());
         loop {
@@ -72,9 +75,12 @@ impl BackupSchedule {
             if let Some(directory) = scheduled {
                 let mut attempts = status.at(directory);
                 failed.take_if(|(at, _)| attempts.succeeded > Some(*at));
-                attempts.failed = attempts.failed.or_else(|| failed.clone());
+                // On a full disk, the file still has an earlier failure.
+                let noted = attempts.failed.into_iter();
+                attempts.failed = failed.clone().into_iter().chain(noted).max_by_key(|(at, _)| *at);
                 let may_start = running.is_none() && not_before <= Instant::now();
                 if may_start && is_due(&attempts, config.backup.interval, now) {
+                    started = now;
                     running = Some(Box::pin(back_up(Arc::clone(&config), self.source.clone())));
                 }
                 status.set(directory, attempts);
@@ -91,7 +97,7 @@ impl BackupSchedule {
                     running = None;
                     not_before = Instant::now() + backoff.min(config.backup.interval);
                     backoff = if result.is_ok() { RETRY_MIN } else { RETRY_MAX.min(backoff * 2) };
-                    failed = result.err().map(|why| (unix_time(), why));
+                    failed = result.err().map(|why| (started, why));
                 }
                 Ok(()) = self.settings.changed() => {
                     let new = Arc::clone(&self.settings.borrow_and_update());
@@ -154,11 +160,14 @@ async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String
         tracing::info!(result = String::from_utf8_lossy(&output.stdout).trim(), notes, "a backup was made");
         return Ok(());
     }
+    let is_incomplete = output.status.code() == Some(EXIT_INCOMPLETE);
     let lines = errors.lines().skip_while(|line| !line.starts_with("error:"));
-    let parts: Vec<_> = lines.filter_map(|line| Some(line.split_once(": ")?.1)).collect();
+    let labelled = lines.filter_map(|line| line.trim_start().split_once(": "));
+    let labels: &[&str] = if is_incomplete { &["why", "fix"] } else { &["error", "why", "fix"] };
+    let parts: Vec<_> = labelled.filter(|(label, _)| labels.contains(label)).map(|(_, text)| text).collect();
     let why = if parts.is_empty() { format!("it ended ({})", output.status) } else { parts.join(": ") };
     tracing::error!(why = why.as_str(), "a backup failed");
-    Err(why)
+    Err(if is_incomplete { format!("{INCOMPLETE}: {why}") } else { why })
 }
 
 fn unix_time() -> u64 {

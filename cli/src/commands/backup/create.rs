@@ -19,7 +19,7 @@ use rustix::process::{Signal, set_parent_process_death_signal, setpriority_proce
 use super::{
     DestinationArgs,
     access::{failure, passphrase, watched},
-    stores,
+    describe_gap, other_notes, stores,
 };
 use crate::{
     commands::{connect::running_here, models::size},
@@ -30,12 +30,15 @@ use crate::{
 
 const NO_BACKUP: &str = "no backup was made";
 
+const FULL: &str =
+    "free space there, or keep fewer backups with --keep N; the last good copy of each file always stays";
+
 const SAME_DISK: &str =
     "it is on the same disk as the data directory, and would be lost with it: check the mount";
 
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
-    /// How many backups stay from now on; older ones are deleted [default: as stored in the directory, else all]
+    /// How many backups stay from now on; older ones are deleted, first if DIR is full [default: as stored in the directory, else all]
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroU32>,
     /// Copy everything again, also into a directory that has lost its backups
@@ -87,9 +90,10 @@ impl CreateArgs {
         };
         // A typing mistake is no problem of the cluster.
         let is_known = succeeded.is_some() || self.for_member;
+        let remedy = |error: &BackupError| if error.is_full(&directory) { FULL } else { error.remedy() };
         let mut note_failure = |error: &BackupError| {
             if is_known && !matches!(error, BackupError::WrongPassphrase) {
-                let failed = Some((unix_time(), format!("{error}: {}", error.remedy())));
+                let failed = Some((unix_time(), format!("{error}: {}", remedy(error))));
                 // The command fails with the first error, and the member hears of that.
                 drop(file.note(&directory, Attempts { succeeded, failed, note: None }));
             }
@@ -100,27 +104,32 @@ impl CreateArgs {
             summary.map(|summary| (summary, shares_disk(&order)))
         };
         let made = watched(work, &mut note_failure).flatten().inspect_err(&mut note_failure);
-        let (created, shares_disk) = made.map_err(|error| failure(NO_BACKUP, &error))?;
-        let Created { summary, damaged, .. } = &created;
+        let (created, shares_disk) =
+            made.map_err(|error| Failure::new(Exit::Failure, NO_BACKUP, &error, remedy(&error)))?;
+        let Created { summary, gaps, .. } = &created;
         let mut notes = Vec::from_iter(shares_disk.then_some(SAME_DISK));
-        notes.extend(summary.notes.iter().filter(|note| !damaged.contains(note)).map(String::as_str));
+        notes.extend(other_notes(summary, gaps).map(String::as_str));
+        let gaps = Vec::from_iter(gaps.iter().map(describe_gap));
         let note = notes.first().map(ToString::to_string);
-        let failed = damaged.first().map(|why| (summary.time, format!("{INCOMPLETE}: {why}")));
+        let failed = gaps.first().map(|why| (summary.time, format!("{INCOMPLETE}: {why}")));
         let succeeded = if failed.is_none() { Some(summary.time) } else { succeeded };
         let noted = file.note(&directory, Attempts { succeeded, failed, note });
-        noted.map_err(|error| failure("the backup was made, but its time cannot be noted", &error))?;
+        // The full disk that leaves a backup incomplete must not hide that.
+        if gaps.is_empty() {
+            noted.map_err(|error| failure("the backup was made, but its time cannot be noted", &error))?;
+        }
         args.format.output.write(describe(&created, &directory), &created)?;
         for note in notes {
             output::note(format_args!("note: {note}"));
         }
-        if damaged.is_empty() {
+        if gaps.is_empty() {
             return Ok(Exit::Ok);
         }
         let remedy = "the rest is backed up; check this machine's disk, and see docs/operations/backups.md";
         Err(Failure::new(
             Exit::Degraded,
             format!("backup {} is incomplete", summary.number),
-            damaged.join("\n"),
+            gaps.join("\n"),
             remedy,
         ))
     }
@@ -163,7 +172,7 @@ impl CreateArgs {
     }
 }
 
-fn describe(Created { summary, keep, deleted, .. }: &Created, directory: &Path) -> String {
+fn describe(Created { summary, keep, deleted, gaps, .. }: &Created, directory: &Path) -> String {
     let Summary { number, name, files, bytes, copied_bytes, .. } = summary;
     let (bytes, copied) = (size(*bytes), size(*copied_bytes));
     let retention = match (keep, Vec::from_iter(deleted.iter().map(u64::to_string)).join(", ")) {
@@ -171,8 +180,9 @@ fn describe(Created { summary, keep, deleted, .. }: &Created, directory: &Path) 
         (Some(keep), deleted) if deleted.is_empty() => format!("the newest {keep} stay"),
         (Some(keep), deleted) => format!("the newest {keep} stay: deleted backup {deleted}"),
     };
+    let state = if gaps.is_empty() { "" } else { "incomplete " };
     format!(
-        "backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n{retention}\n",
+        "{state}backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n{retention}\n",
         directory.display()
     )
 }

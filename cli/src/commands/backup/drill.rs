@@ -17,9 +17,9 @@ use signal_hook::{
 };
 
 use super::{
-    DestinationArgs,
+    DestinationArgs, INCOMPLETE_REMEDY,
     access::{failure, passphrase, watched},
-    stores,
+    describe_gap, other_notes, stores,
 };
 use crate::{
     commands::models::size,
@@ -66,11 +66,12 @@ impl DrillArgs {
             Ok((stores::open_all(files.path(), &salvaged.summary, &progress), salvaged))
         };
         let rehearsed = watched(rehearse, |_| {}).flatten().map_err(|error| failure(FAILED, &error));
-        let (stores, Salvaged { summary, lost, mut damage, .. }) = rehearsed?;
+        let (stores, Salvaged { summary, lost, mut damage, gaps, .. }) = rehearsed?;
 
         let (time, bytes) = (utc(summary.time), size(summary.bytes));
+        let state = if gaps.is_empty() { "" } else { "incomplete " };
         let mut text = format!(
-            "backup {} of {} from {time}: {} files, {bytes}\n",
+            "{state}backup {} of {} from {time}: {} files, {bytes}\n",
             summary.number, summary.name, summary.files
         );
         for (name, outcome) in &stores {
@@ -79,21 +80,29 @@ impl DrillArgs {
             damage.extend(outcome.as_ref().err().map(|why| format!("{name}: {why}")));
         }
         damage.extend((!lost.is_empty()).then(|| format!("a restore would lack {}", output::first(&lost))));
-        text += if damage.is_empty() { "the drill has passed, and its copy is deleted\n" } else { "" };
+        let is_damaged = !damage.is_empty();
+        let problems = Vec::from_iter(damage.into_iter().chain(gaps.iter().map(describe_gap)));
+        text += if problems.is_empty() { "the drill has passed, and its copy is deleted\n" } else { "" };
         let stores = BTreeMap::from_iter(stores.iter().map(|(name, outcome)| (name, outcome.is_ok())));
-        args.format
-            .output
-            .write(text, &json!({"backup": summary, "stores": stores, "lost": lost, "problems": damage}))?;
-        summary.notes.iter().for_each(|note| output::note(format_args!("note: {note}")));
-        if damage.is_empty() {
-            return Ok(Exit::Ok);
+        args.format.output.write(
+            text,
+            &json!({"backup": summary, "stores": stores, "lost": lost, "gaps": gaps, "problems": problems}),
+        )?;
+        other_notes(&summary, &gaps).for_each(|note| output::note(format_args!("note: {note}")));
+        let why = problems.join("\n");
+        if is_damaged {
+            let remedy = "check that disk, make a new backup, and repeat the drill";
+            Err(Failure::new(Exit::Failure, FAILED, why, remedy))
+        } else if gaps.is_empty() {
+            Ok(Exit::Ok)
+        } else {
+            Err(Failure::new(
+                Exit::Degraded,
+                format!("backup {} is incomplete", summary.number),
+                why,
+                INCOMPLETE_REMEDY,
+            ))
         }
-        Err(Failure::new(
-            Exit::Failure,
-            FAILED,
-            damage.join("\n"),
-            "check that disk, make a new backup, and repeat the drill",
-        ))
     }
 }
 

@@ -1,12 +1,15 @@
 //! `lineside restore`: makes this machine the replacement of the one that a backup is of.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lineside_backup::Destination;
+use lineside_backup::{Destination, Gap};
 use lineside_wire::Role;
 
-use super::access::{failure, passphrase, watched};
+use super::{
+    access::{failure, passphrase, watched},
+    describe_gap, other_notes,
+};
 use crate::{
     commands::{member::token, models::size, passphrase::PassphraseArgs},
     config::Log,
@@ -71,7 +74,7 @@ impl RestoreArgs {
         if self.force {
             restore.force();
         }
-        let lost = restore.lost().to_vec();
+        let (lost, gaps) = (restore.lost().to_vec(), restore.gaps().to_vec());
         let ca = PassphraseArgs { passphrase_file: self.ca_passphrase_file };
         let ca_passphrase = (!has_token && restore.is_ca_locked()).then(|| ca.present(&config)).transpose();
         let ca_passphrase = ca_passphrase.map_err(|failure| {
@@ -84,8 +87,14 @@ impl RestoreArgs {
         })?;
 
         let Restored { backup, identity, notes } = &restored;
+        let is_whole = lost.is_empty() && gaps.is_empty();
+        let (extent, losses) = if is_whole {
+            ("", "Records and jobs after that time are lost.".to_owned())
+        } else {
+            ("only partly ", describe_losses(&config.data_dir(), backup.time, &gaps))
+        };
         let text = format!(
-            "{} ({}) is restored from backup {} of {}: {} files, {}.\nRecords and jobs after that time are lost.\n{}\n",
+            "{} ({}) is {extent}restored from backup {} of {}: {} files, {}.\n{losses}\n{}\n",
             identity.name,
             identity.node.short(),
             backup.number,
@@ -96,11 +105,15 @@ impl RestoreArgs {
         );
         let mut fields = serde_json::json!(restored);
         fields["lost"] = lost.as_slice().into();
+        fields["gaps"] = serde_json::json!(gaps);
         self.format.output.write(text, &fields)?;
+        for gap in &gaps {
+            output::note(format_args!("the backup is incomplete: {}", describe_gap(gap)));
+        }
         for name in &lost {
             output::note(format_args!("damaged, and not restored: {}", name.replace(char::is_control, "?")));
         }
-        for note in backup.notes.iter().chain(notes) {
+        for note in other_notes(backup, &gaps).chain(notes) {
             output::note(format_args!("note: {note}"));
         }
         output::note(OLD_MACHINE);
@@ -109,7 +122,21 @@ impl RestoreArgs {
             "to start it: lineside {command}{}, or its service",
             config.data_dir_flag()
         ));
-        let is_incomplete = !lost.is_empty() || matches!(identity.revocation, OldIdentity::NotRevoked(_));
+        let is_incomplete = !is_whole || matches!(identity.revocation, OldIdentity::NotRevoked(_));
         Ok(if is_incomplete { Exit::Degraded } else { Exit::Ok })
     }
+}
+
+/// Says from when on the records and the jobs are lost, after the restore of a backup from `time`.
+fn describe_losses(data_dir: &Path, time: u64, gaps: &[Gap]) -> String {
+    let describe = |store: &str| {
+        let database = Path::new(store).join(store).with_extension("db");
+        let gap = gaps.iter().find(|gap| database.starts_with(&gap.path));
+        match gap.map_or(Some(time), |gap| gap.copy_time) {
+            _ if !data_dir.join(&database).exists() => format!("No {store} are restored."),
+            Some(time) => format!("The {store} after {} are lost.", utc(time)),
+            None => format!("The {store} are from an earlier backup of unknown date."),
+        }
+    };
+    ["records", "jobs"].map(describe).join(" ")
 }

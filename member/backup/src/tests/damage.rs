@@ -7,18 +7,18 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use super::*;
 use crate::{Retention, Salvaged, salvage};
 
-const TABLE: &str = "CREATE TABLE records (sequence INTEGER PRIMARY KEY, image_bytes, body);
+pub(super) const TABLE: &str = "CREATE TABLE records (sequence INTEGER PRIMARY KEY, image_bytes, body);
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20)
     INSERT INTO records SELECT i, 0, zeroblob(2000) FROM n";
 
 impl Machine {
-    fn salvage(&self, number: u64) -> (Salvaged, BTreeMap<PathBuf, Vec<u8>>) {
+    pub(super) fn salvage(&self, number: u64) -> (Salvaged, BTreeMap<PathBuf, Vec<u8>>) {
         let to = tempfile::tempdir().unwrap();
         (salvage(&self.destination, number, to.path(), &self.path("scratch")).unwrap(), files(to.path()))
     }
 
     /// Changes a byte in a file's first chunk.
-    fn damage(&self, number: u64, name: &str) {
+    pub(super) fn damage(&self, number: u64, name: &str) {
         let (manifest, scratch) = (self.destination.manifest(number).unwrap(), tempfile::tempdir().unwrap());
         let index = Index::load(
             &mut PackReader::new(&self.destination, &manifest.mirrored),
@@ -46,8 +46,14 @@ fn each_file_of_a_destination_can_be_flipped_truncated_or_deleted() {
         }
         machine.back_up();
     }
+    // These images have no database, so they are set aside.
+    let unpack = |machine: &Machine, number| {
+        let (salvaged, files) = machine.salvage(number);
+        let original = |path: &Path| path.strip_prefix("restored/incomplete").unwrap_or(path).to_owned();
+        (salvaged, BTreeMap::from_iter(files.into_iter().map(|(path, bytes)| (original(&path), bytes))))
+    };
     let (stored, expected) =
-        (files(&machine.order.directory), [1, 2].map(|number| machine.salvage(number).1));
+        (files(&machine.order.directory), [1, 2].map(|number| unpack(&machine, number).1));
     assert_eq!(expected[1], files(&machine.order.data_dir));
     for (name, bytes) in stored.iter().filter(|(_, bytes)| !bytes.is_empty()) {
         let (at, mut flipped) = (random.random_range(0..bytes.len()), bytes.clone());
@@ -66,7 +72,7 @@ fn each_file_of_a_destination_can_be_flipped_truncated_or_deleted() {
             });
             let mut named = String::new();
             for (number, expected) in (1..).zip(&expected) {
-                let (Salvaged { lost, damage, .. }, restored) = machine.salvage(number);
+                let (Salvaged { lost, damage, .. }, restored) = unpack(&machine, number);
                 let mut rest = expected.clone();
                 rest.retain(|path, _| !lost.contains(&path.display().to_string()));
                 assert!(restored == rest && restored.contains_key(Path::new("ca/ca-g1.key")), "{case}");
@@ -75,7 +81,7 @@ fn each_file_of_a_destination_can_be_flipped_truncated_or_deleted() {
             assert!(named.contains(name.to_str().unwrap()), "{case}: {named}");
             assert_ne!(machine.whole_backups(), [1, 2], "{case}");
             machine.back_up();
-            assert!(machine.whole_backups().contains(&3) && machine.salvage(3).1 == expected[1], "{case}");
+            assert!(machine.whole_backups().contains(&3) && unpack(&machine, 3).1 == expected[1], "{case}");
             machine.destination = whole_key.unwrap_or(machine.destination);
         }
     }
@@ -84,6 +90,7 @@ fn each_file_of_a_destination_can_be_flipped_truncated_or_deleted() {
 #[test]
 fn a_backup_finds_and_repairs_older_damage_by_itself() {
     let machine = Machine::new();
+    drop(machine.database("data/records/records.db", TABLE));
     // Enough for each run to read only its share.
     machine.write("data/records/images/0/1.png", &vec![1; 65 << 20]);
     machine.back_up();
