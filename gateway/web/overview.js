@@ -8,7 +8,7 @@ import { call, changed, isViewer, link, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { changeModel } from "./models.js";
 import { pathView } from "./path.js";
-import { getRecords, partsLink, tile, unreachable } from "./records.js";
+import { getRecords, marked, partsLink, tile, uncountedLegend, unreachable } from "./records.js";
 import { resource } from "./resource.js";
 import { pairLine } from "./standby.js";
 import { hasStations, setupLink, stationLink } from "./stations.js";
@@ -231,7 +231,7 @@ function card(subject, hasImages) {
       parts ? partFigures(parts) : activity && requestFigures(activity),
       (parts ?? activity) && h("div", { class: "history" }, bars(layers), h("p", { class: "small" }, h("span", null, t.minutesAgo(layers[0].values.length)), h("span", null, t.now))),
     ),
-    parts && hasImages && may("records") && lastNok(isStation ? { station: name } : { model: name }),
+    parts && hasImages && may("records") && lastNok(isStation ? { station: name } : { model: name }, total(parts.nok)),
   );
 }
 
@@ -271,8 +271,8 @@ function requestFigures({ rate, calls_now, failed_now, p99_us }) {
   );
 }
 
-/** @param {{station?: string, model?: string}} source */
-function lastNok(source) {
+/** @param {{station?: string, model?: string}} source @param {number} counted The card's NOK count, which covers an hour at most, and nothing before a restart. */
+function lastNok(source, counted) {
   const filters = { ...source, verdict: "nok" };
   const load = (/** @type {AbortSignal} */ signal) => getRecords("", { ...filters, from: Math.round(now() - 8 * words.HOUR), limit: IMAGES }, signal);
   const { data, error } = resource(`nok ${partsLink(filters)}`, EVERY, load);
@@ -280,8 +280,8 @@ function lastNok(source) {
   /** @type {import("./records.js").PartRecord[]} */
   const records = data.records;
   return [
-    h("p", { class: "small last" }, h("span", null, records.length > 0 ? t.lastNok : data.recording ? t.noNok : t.recordingOff), (data.recording || !isViewer()) && h("a", { href: partsLink(source) }, data.recording ? t.showParts : t.switchRecordingOn)),
+    h("p", { class: "small last" }, h("span", null, records.length > 0 ? t.lastNok : data.recording ? t.noNok : t.recordingOff), records.length > counted && uncountedLegend(), (data.recording || !isViewer()) && h("a", { href: partsLink(source) }, data.recording ? t.showParts : t.switchRecordingOn)),
     unreachable(data.unreachable),
-    records.length > 0 && h("div", { class: "gallery" }, records.map((record) => tile(record, filters, true))),
+    records.length > 0 && h("div", { class: "gallery" }, records.map((record, at) => marked(tile(record, filters, true), at < counted))),
   ];
 }

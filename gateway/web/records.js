@@ -125,6 +125,12 @@ export function tile(record, filters, isNarrow = false, selection, hasMember = f
   );
 }
 
+/** Marks a tile whose part the counters beside it lack. @param {import("./dom.js").Part} one @param {boolean} isCounted */
+export const marked = (one, isCounted) => (isCounted ? one : { ...one, props: { ...one.props, class: `${one.props.class} uncounted` } });
+
+/** Explains that mark. */
+export const uncountedLegend = () => h("span", { key: "uncounted", class: "small uncounted" }, t.notCounted);
+
 /** Most good parts have no image: they are listed below the others, which keep the room. @param {PartRecord[]} records @param {Query} filters @param {Selection} [selection] */
 export function gallery(records, filters, selection) {
   const brief = records.filter((record) => !hasImage(record) && !record.correction && ["ok", "none"].includes(record.verdict));

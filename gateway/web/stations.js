@@ -4,7 +4,7 @@ import { alarmOf, kindOf } from "./alarms.js";
 import { h } from "./dom.js";
 import { call, changed, isLoggedIn, isViewer, link, may, mayInfer, news } from "./live.js";
 import { recipeSummary, recipeTitle } from "./recipes.js";
-import { getRecords, partsLink, queryOf, tile, unreachable, verdictTag } from "./records.js";
+import { getRecords, marked, partsLink, queryOf, tile, uncountedLegend, unreachable, verdictTag } from "./records.js";
 import { expire, resource } from "./resource.js";
 import { isCounted, runScreen } from "./run-screen.js";
 import { pairLine, standbyPanel } from "./standby.js";
@@ -135,19 +135,13 @@ function lastParts(status, { data, error }) {
   /** @type {import("./records.js").PartRecord[]} */
   const records = data?.records ?? [];
   const uncounted = records.filter((record) => counts && !isCounted(status, record));
-  /** @param {import("./records.js").PartRecord} record */
-  const part = (record) => {
-    const one = tile(record, { station }, true, undefined, Boolean(standby));
-    if (uncounted.includes(record)) one.props.class += " uncounted";
-    return one;
-  };
   return h(
     "section",
     { key: "parts", class: "last-parts" },
-    h("div", { class: "toolbar" }, h("h2", null, t.lastParts), uncounted.length > 0 && h("span", { key: "uncounted", class: "small uncounted" }, t.notCounted), h("a", { href: partsLink({ station }) }, t.showParts)),
+    h("div", { class: "toolbar" }, h("h2", null, t.lastParts), uncounted.length > 0 && uncountedLegend(), h("a", { href: partsLink({ station }) }, t.showParts)),
     !link.lost && trouble(error),
     unreachable(data?.unreachable),
-    h("div", { class: "gallery" }, records.map(part)),
+    h("div", { class: "gallery" }, records.map((record) => marked(tile(record, { station }, true, undefined, Boolean(standby)), !uncounted.includes(record)))),
     data && records.length === 0 && h("p", { class: "small" }, data.recording ? (last ? t.noParts : t.noPartYet) : t.stationNotRecorded),
   );
 }

@@ -131,6 +131,9 @@ test("after the member's restart the key is still there, and the parts that the 
   await inspect("9", "ok-05");
   await outcome("good", "Part 9");
   await until("one counted part", async () => String([await counters(), await panel.locator(".part:not(.uncounted)").count()]) === "1,0,0,0,1");
+  await go(panel, "overview");
+  await until("the overview marks both NOK parts", async () => (await panel.locator(".card .part.nok.uncounted").count()) === 2);
+  await go(panel, "stations/belt");
 });
 
 test("a viewer is offered only what it can use", FULL_ONLY, async () => {
