@@ -433,7 +433,11 @@ fn serve_exempt(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderV
             if let Some(time) = shard.cluster.backup_time() {
                 let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
                 let age = ConstGauge::new(now.saturating_sub(time).cast_signed());
-                others.register("lineside_backup_age_seconds", "Age of this member's newest backup", age);
+                others.register(
+                    "lineside_backup_age_seconds",
+                    "Age of this member's newest complete backup",
+                    age,
+                );
             }
             let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, others);
             if metrics::wants_plain(&head.headers) {

@@ -117,15 +117,13 @@ fn cancel_on_signals(progress: &Progress) {
     }
 }
 
-/// A member on the same disk must not lose records or jobs to a drill.
+/// A member may be on the same disk, so a drill leaves the disk's reserve free.
 fn check_room(directory: &Path, bytes: u64) -> Result<(), BackupError> {
-    const FREE_BYTES_MIN: u64 = 256 << 20;
-    let free =
-        rustix::fs::statvfs(directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    if bytes + FREE_BYTES_MIN <= free {
+    let Ok(space) = lineside_disk::Space::of(directory) else { return Ok(()) };
+    if bytes < space.available() {
         return Ok(());
     }
-    let why = format!("a drill needs {} there, or another --work-dir", size(bytes + FREE_BYTES_MIN));
+    let why = format!("a drill needs {} there, or another --work-dir", size(bytes + space.reserve));
     let error = io::Error::new(io::ErrorKind::StorageFull, why);
     Err(BackupError::Io { path: directory.to_owned(), error })
 }
