@@ -22,11 +22,14 @@ const LAG_MAX = 5000;
 let parts = {};
 
 /**
- * Whether the counters have a part. They are one member's, and start anew with the station, while records stay.
- * A member of an earlier release does not say since when it counts.
- * @param {Station} station @param {PartRecord} record
+ * Whether the counters have a part. They start anew with the station, while records stay.
+ * @param {Station} station @param {PartRecord} record @param {number} [later] How many parts followed it.
  */
-export const isCounted = ({ member, last, counts_since_ms }, record) => record.member === member && record.time_ms >= (counts_since_ms ?? (last ? 0 : Infinity));
+export function isCounted({ counts: { ok = 0, nok = 0, errors = 0 } = {}, counts_since_ms: since, standby }, record, later = 0) {
+  // A pair's counters are the sum of two, either of which may have started anew. An earlier release reports no time.
+  const isTimeEnough = Boolean(since) && !standby;
+  return record.time_ms >= (since ?? 0) && (isTimeEnough || later < ok + nok + errors);
+}
 
 /** Changes parts only when the next one's image is there, so that both change together. @param {Station} station @param {PartRecord | undefined} latest @param {boolean} isHeld */
 function shownRecord({ name, last }, latest, isHeld) {

@@ -134,7 +134,7 @@ function lastParts(status, { data, error }) {
   const { name: station, standby, last, counts } = status;
   /** @type {import("./records.js").PartRecord[]} */
   const records = data?.records ?? [];
-  const uncounted = records.filter((record) => counts && !isCounted(status, record));
+  const uncounted = records.filter((record, later) => counts && !isCounted(status, record, later));
   return h(
     "section",
     { key: "parts", class: "last-parts" },

@@ -71,6 +71,7 @@ test("the keyboard switches to the standby, and the parts of both are one list",
   await page.locator("button:focus", { hasText: "Switch to press" }).waitFor();
   await inspect("2", "weld");
   assert.equal(await page.locator(".last-parts a.part").count(), 2);
+  await until("the counters have both", async () => (await page.locator(".last-parts .uncounted").count()) === 0);
   assert.match(cluster.run("records"), /MEMBER\n.* weld\n.* press$/);
   await seesLiveImage();
   await shot(page, "standby-before");
