@@ -151,3 +151,29 @@ def test_a_recipe_is_taught_reviewed_applied_and_restored_while_parts_run(tmp_pa
         member.start()
         assert Engineer(member, engineer.key).call("teaching.get", station="press", recipe=1)["interrupted"]
         member.wait_until(lambda: member.fetch("/v2/models/plates/versions/1/ready"), TIMEOUT_S)
+
+
+def test_an_apply_that_fails_leaves_neither_a_pin_nor_a_version(tmp_path):
+    with Camera() as camera, Member(tmp_path, binary=PROGRAM) as member:
+        press = Press(member, camera)
+        engineer, recipes = press.engineer, {"1": {"model": "plates", "region": WIDE}}
+        taught = press.teach(1, "plates", WIDE)
+        engineer.call("teaching.publish", station="press", recipe=1)
+        member.wait_for_models(["plates"])
+        press.apply(press.change(recipes))
+        before = engineer.call("stations.settings", station="press")
+
+        # The last step would fail, at the password.
+        (member.data_dir / "secrets").touch()
+        change = press.change(recipes, taught=taught, accept=True, password="secret")
+        change["settings"]["camera_user"] = "anna"
+        assert "cannot be written" in engineer.error("stations.apply", **change)
+        assert engineer.call("stations.settings", station="press") == before
+
+        # The second step fails, after the pin.
+        [settings] = (member.data_dir / "commissioning").rglob("model.toml")
+        settings.write_text("")
+        assert "was edited" in engineer.error("stations.apply", **press.change(recipes, taught=taught, accept=True))
+        after = engineer.call("stations.settings", station="press")
+        assert after["revision"] != before["revision"] and after["settings"] == before["settings"]
+        assert engineer.send("GET", "/v2/models/plates").json()["versions"] == ["1"]
