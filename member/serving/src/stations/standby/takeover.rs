@@ -313,6 +313,10 @@ impl Takeover {
             Some(true) => own.or(self.own.agreed),
             _ if beat.is_active => other.or(beat.agreed),
             _ if own.is_some() && (own == other || is_newest) => own,
+            // After changes on both sides of a partition, the other's agreement says nothing for this one's revision.
+            _ if !beat.confirmed.0.is_empty() && self.own.confirmed.compare(&beat.confirmed).is_none() => {
+                self.own.agreed
+            }
             _ => self.own.agreed.or(beat.agreed),
         };
         (self.own.is_confirmed, self.is_isolated, self.lease) = (false, false, Some(asked + HASH_LEASE));

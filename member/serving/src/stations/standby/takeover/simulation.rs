@@ -52,7 +52,9 @@ enum Event {
     /// The link is lost for no longer than a survivor outlasts.
     Blip,
     /// In a partition, a person pulls the cable, confirms and changes the other member, and plugs it in again.
-    Replace,
+    Replace {
+        keeps_carrier: bool,
+    },
     Partition,
     FillDisk,
     Repair,
@@ -107,6 +109,8 @@ struct Plant {
     now: Instant,
     machines: [Machine; 2],
     is_partitioned: bool,
+    /// Whether polls get lost. Six in a row are a fault.
+    is_lossy: bool,
     plc: Plc,
     contents: u32,
     pushes: [Vec<Push>; 2],
@@ -164,6 +168,7 @@ impl Plant {
             now,
             machines: NAMES.map(machine),
             is_partitioned: false,
+            is_lossy: true,
             plc: Plc::default(),
             contents: 1,
             pushes: FIRST.map(|push| vec![push]),
@@ -190,7 +195,7 @@ impl Plant {
                 9..12 => Event::Force,
                 12..17 => Event::Change { is_undo: flag },
                 17 => Event::Blip,
-                18 => Event::Replace,
+                18 => Event::Replace { keeps_carrier: flag },
                 _ => Event::Repair,
             };
             let longest = [3, 10, 10, 70, 70, 70, 200][self.random.random_range(0..7)];
@@ -204,11 +209,12 @@ impl Plant {
 
     /// Ends all faults. The line then has to run without a person.
     fn recover(&mut self) -> Result<(), &'static str> {
-        self.is_partitioned = false;
+        (self.is_partitioned, self.is_lossy) = (false, false);
         (0..2).try_for_each(|at| self.apply(at, Event::Repair))?;
         self.advance(150)?;
         let parts = self.parts;
         self.advance(10)?;
+        self.is_lossy = true;
         if self.parts == parts + 10 { Ok(()) } else { Err("the line does not run on one member") }
     }
 
@@ -234,7 +240,7 @@ impl Plant {
             Event::Restart => self.restart(at)?,
             Event::Change { is_undo } => self.change(at, is_undo),
             Event::Blip => self.blip(at)?,
-            Event::Replace => self.replace(at)?,
+            Event::Replace { keeps_carrier } => self.replace(at, keeps_carrier)?,
             Event::Force => self.force(at)?,
             Event::Switch => _ = self.switch(at, false),
         }
@@ -291,10 +297,13 @@ impl Plant {
         if must_resume && !self.inspects(at) { Err("a short loss of link needs a person") } else { Ok(()) }
     }
 
-    fn replace(&mut self, at: usize) -> Result<(), &'static str> {
+    fn replace(&mut self, at: usize, keeps_carrier: bool) -> Result<(), &'static str> {
         self.is_partitioned = true;
         self.advance(10)?;
-        self.apply(at, Event::Unplug { keeps_carrier: false })?;
+        self.apply(at, Event::Unplug { keeps_carrier })?;
+        if keeps_carrier {
+            self.advance(DISCONNECTED_FOR.div_duration_f32(INTERVAL).round() as u32)?;
+        }
         self.apply(1 - at, Event::Force)?;
         self.apply(1 - at, Event::Change { is_undo: false })?;
         self.advance(10)?;
@@ -335,7 +344,7 @@ impl Plant {
             return Ok(());
         }
         if is_away && self.trigger != Trigger::PlcClient && self.defect != Some(Defect::ForcesAtOnce) {
-            self.advance(FORCE_DELAY.div_duration_f32(INTERVAL) as u32)?;
+            self.advance(FORCE_DELAY.div_duration_f32(INTERVAL).round() as u32)?;
         }
         if !self.switch(at, true) {
             return Ok(());
@@ -345,9 +354,19 @@ impl Plant {
             *confirmed = runs.min(*confirmed);
         }
         // Limit: the other went on alone, and is only briefly off or frozen.
-        let other = &mut self.machines[1 - at];
+        let other = &self.machines[1 - at];
         let is_brief = |since: Instant| other.heard + TIMEOUT <= since && self.now <= since + ABSENCE_MAX;
-        other.is_excused |= self.trigger != Trigger::PlcClient && other.paused.is_some_and(is_brief);
+        let resumes = self.trigger != Trigger::PlcClient && other.paused.is_some_and(is_brief);
+        // If it was confirmed too, it takes changes that this one misses.
+        let takes_changes = resumes
+            && other
+                .side
+                .as_ref()
+                .map_or_else(|| other.disk.clone(), Takeover::stored)
+                .alone
+                .is_some_and(|it| it.is_forced);
+        self.machines[1 - at].is_excused |= resumes;
+        self.machines[at].is_excused |= takes_changes;
         Ok(())
     }
 
@@ -468,7 +487,7 @@ impl Plant {
 
     fn poll(&mut self, at: usize) {
         let Some(beat) = self.reached(at, 1 - at).map(|side| side.own.clone()) else { return };
-        if self.random.random_bool(0.9) {
+        if self.random.random_bool(0.9) || !self.is_lossy {
             let machine = &mut self.machines[at];
             machine.side.as_mut().unwrap().hear(beat, self.now, self.now);
             (machine.heard, machine.is_excused) = (self.now, false);

@@ -409,3 +409,24 @@ fn counts_date_from_the_earlier_start() {
         assert_eq!(pair.sides[PRESS].counts_since_ms(), Some(since));
     }
 }
+
+#[test]
+fn isolated_member_stays_inactive_beside_one_with_another_change() {
+    let mut pair = TestPair::with_revisions(Mode::Heartbeat);
+    pair.is_linked = false;
+    pair.after(10);
+    for own in [PRESS, WELD] {
+        pair.order(own, Order::Confirm);
+    }
+    pair.conditions[PRESS].revision = revision([(3, 2), (1, 1)]);
+    pair.conditions[PRESS].hash = Some(3);
+    pair.load(WELD, 2);
+    pair.after(1);
+    pair.conditions[PRESS].connectivity.is_link_down = true;
+    assert_eq!(pair.after(60), [false, true]);
+    let stored = pair.sides[WELD].stored();
+    pair.sides[WELD] = Takeover::new(Mode::Heartbeat, stored.members.clone(), stored, pair.now);
+    pair.sides[WELD].step(pair.conditions[WELD].clone(), pair.now);
+    (pair.is_linked, pair.conditions[PRESS].connectivity.is_link_down) = (true, false);
+    assert!((0..20).all(|_| !pair.after(1)[PRESS]));
+}
