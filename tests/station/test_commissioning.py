@@ -186,7 +186,7 @@ def test_a_new_password_gets_a_file_of_its_own_and_outlasts_an_undo_and_a_restor
     assert "was deleted" in line.run("stations", "restore", "renewed").stderr
     revisions = engineer.call("stations.history", station="renewed")["revisions"]
     assert [[lack["code"] for lack in one["lacks"]] for one in revisions[:2]] == [[], ["password"]]
-    engineer.call("stations.remove", station="renewed", revision=engineer.call("stations.settings", station="renewed")["revision"])
+    engineer.call("stations.remove", station="renewed", revision=revisions[0]["revision"])
     assert not files()
 
 
