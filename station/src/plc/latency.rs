@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn lasting_slowness_is_found_and_forgotten_but_one_pause_is_not() {
-        let (mut latency, mut now) = (Latency::default(), Instant::now());
+        let (mut latency, mut now) = (Latency::default(), tokio::time::Instant::now().into_std());
         for (requests, ms, is_too_slow) in
             [(100, 160, false), (1, 20_000, false), (400, 160, false), (30, 200, true), (3000, 10, false)]
         {
