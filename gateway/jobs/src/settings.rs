@@ -122,7 +122,7 @@ impl Default for JobsConfig {
             enabled: true,
             count_max: 1_000_000,
             bytes_max: 10 << 30,
-            disk_free_percent: 5,
+            disk_free_percent: 10,
             keep_results: DAY,
             keep_failures: DAY.saturating_mul(30),
             run_max: Duration::from_secs(3600),

@@ -444,8 +444,8 @@ requests."
     jobs.bytes_max: "a size from 1MiB, for example \"10GiB\"" as InBytes, if |bytes| *bytes >= MEMORY_MIN;
     "Total size of stored requests and results."
     jobs.disk_free_percent: "a whole number from 0 to 90; 0 allows a full disk", if |percent| *percent <= 90;
-    "Share of the disk that jobs and images of records leave free. Unless it is set, it is capped at
-2GiB. See docs/operations/disk-space.md."
+    "If it is set, the share of the disk that jobs leave free instead of the disk's reserve. See
+docs/operations/disk-space.md."
     jobs.keep_results: "a duration from 10s to 8760h, for example \"24h\"", if |time| LIFETIMES.contains(time);
     "Retention of results."
     jobs.keep_failures: "a duration from 10s to 8760h, for example \"720h\"", if |time| LIFETIMES.contains(time);
