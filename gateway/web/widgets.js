@@ -85,7 +85,7 @@ export function save(blob, name) {
 
 /** One of a few, as buttons. @param {string} label @param {(readonly [string, any])[]} options @param {string} current @param {(value: string) => void} choose */
 export function choice(label, options, current, choose) {
-  return h("div", { class: "choice", role: "group", "aria-label": label }, options.map(([value, text]) => h("button", { "aria-pressed": String(value === current), onclick: () => choose(value) }, text)));
+  return h("div", { class: "choice", role: "group", "aria-label": label }, options.map(([value, text]) => h("button", { key: `option ${value}`, "aria-pressed": String(value === current), onclick: () => choose(value) }, text)));
 }
 
 /** @typedef {{key?: string | number, cells: Child[], more?: Child}} TableRow `more` spans the table, below the row. */
