@@ -47,6 +47,7 @@ pub(crate) enum Event {
     CertificateRevoked,
     NodeRevoked,
     ApiKeyCreated,
+    ApiKeyUpdated,
     ApiKeyRevoked,
     RotationStarted,
     RotationFinished,

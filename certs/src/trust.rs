@@ -5,18 +5,20 @@
 //! the CA signed, and replaying an old list has no effect.
 
 mod crl;
+pub(crate) mod key_limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::signature;
 use lineside_wire::{
     API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, AUTHORITIES_MAX,
-    ApiKey, ClusterId, ContentHash, ModelName, NodeId, REVOKED_MAX, RevokedApiKey, SignedTrust, TrustList,
-    TrustStamp, TrustedAuthority,
+    ApiKey, ClusterId, ContentHash, KeyLimit, KeyRevision, ModelName, NodeId, REVOKED_MAX, RevokedApiKey,
+    SignedTrust, TrustList, TrustStamp, TrustedAuthority,
 };
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use serde::Deserialize as _;
 
+use self::key_limits::KeyRevisions;
 use crate::{
     PeerIdentity, Refusal,
     chain::is_trusted_client,
@@ -29,7 +31,7 @@ use crate::{
 /// it, and the maximum number of API keys most of the rest.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum nesting depth of a trust list's document. A valid one has three levels.
+/// The maximum nesting depth of a trust list's document. A valid one has five levels.
 const DEPTH_MAX: usize = 8;
 
 /// A verified trust list. It is immutable, and is replaced as a whole by a newer one.
@@ -43,6 +45,8 @@ pub struct Trust {
     /// The API keys that are not revoked.
     pub(crate) keys: Vec<ApiKey>,
     pub(crate) revoked_keys: BTreeMap<[u8; 8], RevokedApiKey>,
+    /// The newest known revision of each of the `keys` that has one.
+    pub(crate) key_revisions: KeyRevisions,
     pub(crate) signed: Option<SignedTrust>,
 }
 
@@ -158,7 +162,17 @@ impl Trust {
         let revoked_nodes = BTreeSet::new();
         let keys = Vec::new();
         let revoked_keys = BTreeMap::new();
-        Ok(Self { cluster, stamp, issuing, roots, revoked_nodes, keys, revoked_keys, signed: None })
+        Ok(Self {
+            cluster,
+            stamp,
+            issuing,
+            roots,
+            revoked_nodes,
+            keys,
+            revoked_keys,
+            key_revisions: KeyRevisions::new(),
+            signed: None,
+        })
     }
 
     /// Parses a list from a trusted source, such as the local disk or an enrolment.
@@ -214,8 +228,11 @@ impl Trust {
             let oldest = next.revoked_keys.iter().min_by_key(|(_, revoked)| **revoked).map(|(id, _)| *id);
             oldest.and_then(|id| next.revoked_keys.remove(&id));
         }
-        let Self { keys, revoked_keys, .. } = &mut next;
+        let Self { keys, revoked_keys, key_revisions, .. } = &mut next;
         keys.retain(|key| !revoked_keys.contains_key(&*key.id));
+        // So do the limits of keys, which a stale copy of the CA would set back.
+        *key_revisions =
+            key_limits::newest(keys.iter().map(|key| *key.id), [key_revisions, &self.key_revisions]);
         Ok(next)
     }
 
@@ -253,13 +270,25 @@ impl Trust {
         &self.keys
     }
 
-    /// Returns whether the signed list lacks a revocation from an earlier list.
+    /// Returns the rate limit of one of the [`keys`](Self::keys), if it has its own.
+    #[must_use]
+    pub fn key_limit(&self, key: &ApiKey) -> Option<KeyLimit> {
+        let revision = self.key_revisions.get(&*key.id);
+        revision.map_or_else(|| KeyLimit::of_whole(key.rate, key.burst), |revision| revision.limit)
+    }
+
+    /// Returns whether the signed list lacks a revocation, or the update of a key, from an earlier list.
     ///
     /// Such a list comes from a stale copy of the CA that made changes in isolation, and should be sent the missing
     /// revocations.
     #[must_use]
     pub fn lacks_revocations(&self) -> bool {
-        let Some(list) = self.signed.as_ref().and_then(|signed| decode(signed).ok()) else { return false };
+        let Some(signed) = &self.signed else { return false };
+        let Ok(list) = decode(signed) else { return false };
+        let listed = key_limits::revisions_in(&signed.document).unwrap_or_default();
+        if self.key_revisions.iter().any(|(id, newest)| listed.get(id) < Some(newest)) {
+            return true;
+        }
         let nodes: BTreeSet<_> = list.revoked_nodes.into_iter().collect();
         let keys: BTreeSet<_> = list.revoked_keys.iter().map(|key| *key.id).collect();
         let is_reinstated = |id: &[u8; 8]| self.revoked_keys.contains_key(id) && !keys.contains(id);
@@ -401,10 +430,12 @@ impl Trust {
         let issuing = list.issuing;
         let revoked_nodes = list.revoked_nodes.into_iter().collect();
         let revoked_keys: BTreeMap<_, _> = list.revoked_keys.iter().map(|key| (*key.id, *key)).collect();
-        let live = |key: &ApiKey| !revoked_keys.contains_key(&*key.id);
-        let keys = list.keys.into_iter().filter(live).collect();
+        let live = |key: &ApiKey| !revoked_keys.contains_key(&*key.id) && !key_limits::is_placeholder(key);
+        let keys: Vec<_> = list.keys.into_iter().filter(live).collect();
+        let listed = key_limits::revisions_in(&signed.document)?;
+        let key_revisions = key_limits::newest(keys.iter().map(|key| *key.id), [&listed]);
         let signed = Some(signed.clone());
-        Ok(Self { cluster, stamp, issuing, roots, revoked_nodes, keys, revoked_keys, signed })
+        Ok(Self { cluster, stamp, issuing, roots, revoked_nodes, keys, revoked_keys, key_revisions, signed })
     }
 }
 
@@ -493,7 +524,7 @@ fn check_order(roots: &[Root]) -> Result<(), TrustError> {
 }
 
 /// Decodes a list's document. Rejects trailing bytes.
-fn decode(signed: &SignedTrust) -> Result<TrustList, TrustError> {
+pub(crate) fn decode(signed: &SignedTrust) -> Result<TrustList, TrustError> {
     if signed.document.len() > DOCUMENT_BYTES_MAX {
         return Err(TrustError::Damaged(format!("it is longer than {DOCUMENT_BYTES_MAX} bytes")));
     }
@@ -527,9 +558,16 @@ pub(crate) fn signed_bytes(document: &[u8]) -> Vec<u8> {
     [b"lineside trust list v1\0", document].concat()
 }
 
-/// Encodes a list as the document that is signed.
-pub(crate) fn encode(list: &TrustList) -> Vec<u8> {
-    rmp_serde::to_vec_named(list).expect("a trust list can be written")
+/// Encodes a list as the document that is signed. Releases up to 0.6.0 ignore its revisions.
+pub(crate) fn encode(list: &TrustList, key_revisions: &[KeyRevision]) -> Vec<u8> {
+    #[derive(serde::Serialize)]
+    struct Document<'a> {
+        #[serde(flatten)]
+        list: &'a TrustList,
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        key_revisions: &'a [KeyRevision],
+    }
+    rmp_serde::to_vec_named(&Document { list, key_revisions }).expect("a trust list can be written")
 }
 
 #[cfg(test)]

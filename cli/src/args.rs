@@ -88,7 +88,7 @@ enum Command {
     Backup(commands::backup::BackupArgs),
     /// Replace a lost machine from its backup
     Restore(commands::backup::restore::RestoreArgs),
-    /// Create, list and revoke API keys
+    /// Create, list, update and revoke API keys
     #[command(subcommand)]
     Keys(commands::keys::KeysCommand),
     /// Print a single-use link that logs an operator in to the web UI

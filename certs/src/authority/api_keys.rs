@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use lineside_wire::{
-    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, allows_method,
+    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, KeyLimit, Rate,
+    allows_method,
 };
 use serde_bytes::ByteArray;
 
@@ -23,7 +24,7 @@ impl Authority {
     /// # Errors
     /// The name, a pattern, the lifetime or a limit is invalid, there are too many keys, or disk I/O fails.
     pub fn create_key(&self, order: &ApiKeyOrder, now: SystemTime) -> Result<WholeApiKey, AuthorityError> {
-        self.transact(now, |draft| draft.create_key(order, None))
+        self.transact(now, |draft| draft.create_key(order, None, None))
     }
 
     /// Creates an API key on behalf of the gateway caller `by`, which is recorded in the audit log.
@@ -36,7 +37,38 @@ impl Authority {
         order: &ApiKeyOrder,
         now: SystemTime,
     ) -> Result<WholeApiKey, AuthorityError> {
-        self.transact(now, |draft| draft.create_key(order, Some(by)))
+        self.create_key_with_rate(by, order, None, now)
+    }
+
+    /// Creates an API key on behalf of `by`. A `rate` replaces the order's, which is a whole number.
+    ///
+    /// # Errors
+    /// As [`Self::create_key`].
+    pub fn create_key_with_rate(
+        &self,
+        by: &str,
+        order: &ApiKeyOrder,
+        rate: Option<Rate>,
+        now: SystemTime,
+    ) -> Result<WholeApiKey, AuthorityError> {
+        let whole = rate.map(|rate| rate.rounded_up().get()).or(order.rate);
+        self.transact(now, |draft| {
+            draft.create_key(&ApiKeyOrder { rate: whole, ..order.clone() }, rate, Some(by))
+        })
+    }
+
+    /// Sets the rate limit of an API key on behalf of `by`, and changes nothing else. `None` gives it the gateway's.
+    ///
+    /// # Errors
+    /// The key is unknown, expired or revoked, the burst is too large for the rate, or disk I/O fails.
+    pub fn update_key(
+        &self,
+        by: &str,
+        id: ApiKeyId,
+        limit: Option<KeyLimit>,
+        now: SystemTime,
+    ) -> Result<(), AuthorityError> {
+        self.transact(now, |draft| draft.update_key(id, limit, by))
     }
 
     /// Permanently revokes an API key, or removes an expired one. Returns `None` if no key has this id.
@@ -65,7 +97,12 @@ impl Authority {
 }
 
 impl Draft<'_> {
-    fn create_key(&mut self, order: &ApiKeyOrder, by: Option<&str>) -> Result<WholeApiKey, AuthorityError> {
+    fn create_key(
+        &mut self,
+        order: &ApiKeyOrder,
+        rate: Option<Rate>,
+        by: Option<&str>,
+    ) -> Result<WholeApiKey, AuthorityError> {
         check(order)?;
         self.check_current()?;
         let key = WholeApiKey::random();
@@ -81,6 +118,12 @@ impl Draft<'_> {
             burst: order.burst,
         };
         self.registry.add_key(&known, self.now).map_err(|_| AuthorityError::TooManyKeys)?;
+        let whole = KeyLimit::of_whole(order.rate, order.burst);
+        let exact = rate.zip(whole).map(|(rate, whole)| KeyLimit::new(rate, whole.burst));
+        if exact.is_some() && exact != whole {
+            check_limit(exact)?;
+            self.registry.set_key_limit(key.id, exact, self.now);
+        }
         let trust = Some(self.publish()?);
         self.lines.push(Line {
             key: Some(key.id.to_string()),
@@ -91,6 +134,25 @@ impl Draft<'_> {
             ..Line::new(Event::ApiKeyCreated)
         });
         Ok(key)
+    }
+
+    fn update_key(&mut self, id: ApiKeyId, limit: Option<KeyLimit>, by: &str) -> Result<(), AuthorityError> {
+        check_limit(limit)?;
+        self.check_current()?;
+        let Some((name, before)) = self.registry.set_key_limit(id, limit, self.now) else {
+            return Err(AuthorityError::ApiKey(format!("the key {id} is unknown, expired or revoked")));
+        };
+        let [before, after] = [before, limit].map(|it| it.map_or("default".to_owned(), |it| it.to_string()));
+        let trust = Some(self.publish()?);
+        self.lines.push(Line {
+            key: Some(id.to_string()),
+            name: Some(name),
+            reason: Some(format!("limit {before} -> {after}")),
+            trust,
+            from: Some(by.to_owned()),
+            ..Line::new(Event::ApiKeyUpdated)
+        });
+        Ok(())
     }
 
     pub(super) fn revoke_key(
@@ -109,6 +171,13 @@ impl Draft<'_> {
             ..Line::new(Event::ApiKeyRevoked)
         });
         Ok(Some(row))
+    }
+}
+
+fn check_limit(limit: Option<KeyLimit>) -> Result<(), AuthorityError> {
+    match limit.filter(|limit| !limit.is_in_range()) {
+        Some(limit) => Err(AuthorityError::ApiKey(format!("{limit} would take over a century to replenish"))),
+        None => Ok(()),
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Trust, TrustError,
-    trust::{encode, signed_bytes},
+    trust::{decode, encode, key_limits::placeholders, signed_bytes},
     x509::{ParsedCertificate, since_1970},
 };
 
@@ -82,16 +82,19 @@ fn document(
             crl: ByteBuf::from(crl.to_vec()),
         });
     }
-    Ok(encode(&TrustList {
+    // The first list has no predecessor.
+    let previous = decode(&registry.trust.signed()).map(|list| list.keys).unwrap_or_default();
+    let list = TrustList {
         cluster: registry.cluster,
         number: plan.number,
         signed_at: plan.signed_at,
         issuing: plan.issuing,
         authorities,
         revoked_nodes: plan.revoked_nodes.clone(),
-        keys: plan.keys.clone(),
+        keys: [plan.keys.clone(), placeholders(&previous, &plan.keys)].concat(),
         revoked_keys: plan.revoked_keys.clone(),
-    }))
+    };
+    Ok(encode(&list, &plan.key_revisions))
 }
 
 /// Signs a CRL. It takes the number of its trust list, so CRL numbers only increase too.
@@ -165,6 +168,7 @@ pub(super) fn read(
     let keys = ListedKeys {
         live: trust.keys().iter().map(|key| (*key.id, key.clone())).collect(),
         revoked: trust.revoked_keys.clone(),
+        revisions: trust.key_revisions.clone(),
     };
     Ok((RemoteList { published, authorities, nodes, keys }, trust))
 }

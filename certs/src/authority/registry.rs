@@ -16,7 +16,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lineside_wire::{ApiKey, ClusterId, NodeId, RevokedApiKey, Role, SignedTrust, TrustSignature};
+use lineside_wire::{
+    ApiKey, ClusterId, KeyRevision, NodeId, RevokedApiKey, Role, SignedTrust, TrustSignature,
+};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -26,7 +28,10 @@ pub(super) use revocations::Revoked;
 pub(super) use tokens::{Certificate, NewToken, TokenRefusal, Used};
 
 use super::IssuedRow;
-use crate::encoding::{base64, hex};
+use crate::{
+    encoding::{base64, hex},
+    trust::key_limits::{self, KeyRevisions},
+};
 
 /// The maximum number of open tokens, which lets a whole cluster join at once.
 pub(crate) const OPEN_TOKENS_MAX: usize = 256;
@@ -68,6 +73,9 @@ pub(super) struct Registry {
     keys: Vec<keys::Entry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     revoked_keys: Vec<keys::RevokedEntry>,
+    /// The revisions of API keys. They are stored only in `trust`, so that earlier releases can still open the file.
+    #[serde(skip)]
+    key_revisions: KeyRevisions,
     /// How long after its expiry a certificate can be renewed, in seconds. This is a setting, so it is not stored.
     #[serde(skip)]
     renewable_for: u64,
@@ -132,6 +140,7 @@ pub(super) struct Plan {
     pub(super) revoked_nodes: Vec<NodeId>,
     pub(super) keys: Vec<ApiKey>,
     pub(super) revoked_keys: Vec<RevokedApiKey>,
+    pub(super) key_revisions: Vec<KeyRevision>,
 }
 
 /// The trust list has reached its limit of revocations.
@@ -172,6 +181,7 @@ impl Registry {
             issued: VecDeque::new(),
             keys: Vec::new(),
             revoked_keys: Vec::new(),
+            key_revisions: KeyRevisions::new(),
             renewable_for: 0,
         }
     }
@@ -184,7 +194,9 @@ impl Registry {
 
     /// Parses and validates the output of [`Registry::to_json`].
     pub(super) fn from_json(text: &str) -> Result<Self, String> {
-        let registry: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let mut registry: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        // A damaged list is reported where it is verified.
+        registry.key_revisions = key_limits::revisions_in(&registry.trust.document).unwrap_or_default();
         if registry.layout != LAYOUT {
             return Err(format!("its layout {} is not supported", registry.layout));
         }
@@ -289,6 +301,7 @@ impl Registry {
             revoked_nodes: self.revoked_nodes.keys().copied().collect(),
             keys: keys.live.into_values().collect(),
             revoked_keys: keys.revoked.into_values().collect(),
+            key_revisions: keys.revisions.into_values().collect(),
         }
     }
 

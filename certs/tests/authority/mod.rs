@@ -4,6 +4,7 @@ mod disk;
 mod expired;
 mod hosts;
 mod join;
+mod key_limits;
 mod keys;
 mod rotation;
 mod test_ca;

@@ -1,4 +1,6 @@
-//! `lineside keys create | list | revoke`: API keys, for HTTP clients without a certificate.
+//! `lineside keys create | list | update | revoke`: API keys, for HTTP clients without a certificate.
+
+mod update;
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -9,15 +11,17 @@ use std::{
 use clap::{Args, Subcommand};
 use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, AccessRole, ApiKeyId, ApiKeyOrder,
-    ApiKeyRow, ApiKeyState, WholeApiKey,
+    ApiKeyRow, ApiKeyState, Trust, WholeApiKey,
 };
+use lineside_gateway::KeysMode;
 use lineside_util::spelling;
-use lineside_wire::{API_KEY_LOCAL_ONLY, allows_method};
+use lineside_wire::{API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, matches_pattern};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::{
     certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority},
-    connect::running_here,
+    connect::{members_from_here, running_here},
 };
 use crate::{
     config::{Tls, host_name, read_time},
@@ -34,6 +38,8 @@ pub(crate) enum KeysCommand {
     Create(CreateArgs),
     /// List the API keys and their permissions
     List(ListArgs),
+    /// Change an API key's rate limit; its secret stays, and all gateways follow within seconds
+    Update(WithFormat<update::UpdateArgs>),
     /// Revoke an API key; all gateways reject it within seconds
     Revoke(WithFormat<RevokeArgs>),
 }
@@ -60,9 +66,9 @@ pub(crate) struct CreateArgs {
     /// When it expires: 12h, 90d or never [default: 365d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires: Option<Lifetime>,
-    /// Requests per second, instead of gateway.rate_per_second
-    #[arg(long, value_name = "N")]
-    rate: Option<NonZeroU32>,
+    /// Requests per second such as 10 or 0.5, or a rate such as 100/min [default: gateway.rate_per_second]
+    #[arg(long, value_name = "RATE")]
+    rate: Option<Rate>,
     /// Burst size, with --rate [default: one second's worth]
     #[arg(long, value_name = "N", requires = "rate")]
     burst: Option<NonZeroU32>,
@@ -102,6 +108,7 @@ impl KeysCommand {
         match self {
             Self::Create(args) => args.run(),
             Self::List(args) => args.run(),
+            Self::Update(WithFormat { args, format }) => args.run(format.output),
             Self::Revoke(WithFormat { args, format }) => args.run(format.output),
         }
     }
@@ -118,6 +125,7 @@ struct NewKey {
     methods: Vec<String>,
     expires: Option<u64>,
     local_only: bool,
+    limit: Value,
 }
 
 /// A key in a listing. The local-only marker is moved from its methods to a field.
@@ -126,19 +134,53 @@ struct ListedKey {
     #[serde(flatten)]
     row: ApiKeyRow,
     local_only: bool,
+    limit: Value,
+}
+
+/// The CA's keys, with the trust list that has the exact limits of the live ones.
+struct KeyList {
+    rows: Vec<ApiKeyRow>,
+    trust: Trust,
+}
+
+impl KeyList {
+    fn read(ca: &LocalAuthority, what: &str) -> Result<Self, Failure> {
+        let read =
+            || Ok(Self { rows: ca.authority.keys(ca.now)?, trust: Trust::own(&ca.authority.trust()?)? });
+        read().map_err(|error| unusable_authority(what, &error))
+    }
+
+    fn limit(&self, row: &ApiKeyRow) -> Option<KeyLimit> {
+        let key =
+            self.trust.keys().iter().find(|key| *key.id == row.id.0 && row.state == ApiKeyState::Live)?;
+        self.trust.key_limit(key)
+    }
+}
+
+fn describe_limit(limit: Option<KeyLimit>) -> String {
+    limit.map_or("default".to_owned(), |limit| limit.to_string())
+}
+
+/// Returns the members as the local one knows them, or `None` if it does not run or respond.
+fn cluster_members(ca: &LocalAuthority) -> Option<Vec<MemberRow>> {
+    ca.is_published().then(|| members_from_here(&ca.config).ok()).flatten()
 }
 
 impl ListedKey {
-    fn of(row: &ApiKeyRow) -> Self {
+    fn new(row: &ApiKeyRow, limit: Option<KeyLimit>) -> Self {
         let mut shown = row.clone();
         shown.methods.retain(|entry| entry != API_KEY_LOCAL_ONLY);
-        Self { local_only: shown.methods != row.methods, row: shown }
+        Self {
+            local_only: shown.methods != row.methods,
+            row: shown,
+            limit: json!(limit.map(KeyLimit::describe)),
+        }
     }
 }
 
 impl CreateArgs {
     fn run(self) -> Outcome {
-        let (format, rate, burst) = (self.format.output, self.rate, self.burst);
+        let (format, limit) = (self.format.output, self.limit());
         let (created, ca) = self.create()?;
         let printed = match format {
             Format::Json => output::json(&created),
@@ -148,18 +190,27 @@ impl CreateArgs {
             return Err(created.revoke_unprinted(&error, &ca));
         }
         output::note(created.instructions(seconds(ca.now), &gateway_url(&ca), &ca.config.data_dir_flag()));
-        if let Some(rate) = rate {
+        if let Some(limit) = limit {
+            let burst = limit.burst_size();
             output::note(format_args!(
-                "It may send {} requests at once (--burst), and then {rate} a second.",
-                burst.unwrap_or(rate)
+                "It may send {burst} requests at once (--burst), and then {}.",
+                limit.rate
             ));
+        }
+        for warning in created.warnings(&ca, cluster_members(&ca).as_deref()) {
+            output::note(format_args!("\nwarning: {warning}"));
         }
         ca.warn_of_passphrase();
         Ok(ca.confirm("no gateway knows the key"))
     }
 
+    fn limit(&self) -> Option<KeyLimit> {
+        self.rate.map(|rate| KeyLimit::new(rate, self.burst))
+    }
+
     fn create(self) -> Result<(NewKey, LocalAuthority), Failure> {
         let what = "cannot create an API key";
+        let limit = self.limit();
         let or = |given: Vec<String>, default| if given.is_empty() { default } else { given };
         let methods = or(self.method, self.role.unwrap_or_default().methods());
         let restriction = self.local_only.then(|| API_KEY_LOCAL_ONLY.to_owned());
@@ -168,11 +219,11 @@ impl CreateArgs {
             models: or(self.model, vec!["*".to_owned()]),
             methods: methods.iter().cloned().chain(restriction).collect(),
             lifetime: self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0,
-            rate: self.rate.map(NonZeroU32::get),
+            rate: None,
             burst: self.burst.map(NonZeroU32::get),
         };
         let ca = self.ca.open(what)?;
-        let key = ca.authority.create_key_for(&super::connect::local_user(), &order, ca.now);
+        let key = ca.authority.create_key_with_rate(&super::connect::local_user(), &order, self.rate, ca.now);
         let key = key.map_err(|error| unusable_authority(what, &error))?;
         let created = NewKey {
             id: key.id().to_string(),
@@ -182,6 +233,7 @@ impl CreateArgs {
             methods,
             expires: order.lifetime.map(|lifetime| seconds(ca.now + lifetime)),
             local_only: self.local_only,
+            limit: json!(limit.map(KeyLimit::describe)),
         };
         Ok((created, ca))
     }
@@ -204,6 +256,32 @@ impl NewKey {
             format!("{error:#}"),
             remedy,
         )
+    }
+
+    /// Returns what keeps the key from having its intended effect. Without `members`, the models are not known.
+    fn warnings(&self, ca: &LocalAuthority, members: Option<&[MemberRow]>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if ca.config.gateway.keys == KeysMode::Optional {
+            warnings.push(format!(
+                "keys are still optional, so a client that omits its key has neither its scope nor its limit.\nTo \
+                 require them: lineside config set gateway.keys=required{}",
+                ca.config.data_dir_flag()
+            ));
+        }
+        let Some(members) = members else { return warnings };
+        let served = members.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
+        let routed = ca.config.gateway.routing.routes.iter().map(|route| route.model.as_str());
+        let names = Vec::from_iter(served.map(|model| model.name.as_str()).chain(routed));
+        for pattern in self.models.iter().filter(|pattern| *pattern != "*") {
+            if !names.iter().any(|name| matches_pattern(pattern, name)) {
+                let closest = spelling::closest(pattern, names.iter().copied(), |name| name.len() / 3);
+                let hint = closest.map_or("`lineside models` lists them".to_owned(), |name| {
+                    format!("did you mean {name}?")
+                });
+                warnings.push(format!("no model matches {pattern} yet: {hint}"));
+            }
+        }
+        warnings
     }
 
     /// Returns the instructions for the user. `gateway_url` is the gateway's HTTP address, and `flag` is the
@@ -251,18 +329,21 @@ impl ListArgs {
         let what = "cannot list the API keys";
         let format = self.format.output;
         let ca = self.ca.open(what)?;
-        let rows = ca.authority.keys(ca.now).map_err(|error| unusable_authority(what, &error))?;
+        let list = KeyList::read(&ca, what)?;
         match format {
-            Format::Json => output::json(&rows.iter().map(ListedKey::of).collect::<Vec<_>>())?,
-            Format::Table => output::data(table(&rows, seconds(ca.now)))?,
+            Format::Json => output::json(
+                &list.rows.iter().map(|row| ListedKey::new(row, list.limit(row))).collect::<Vec<_>>(),
+            )?,
+            Format::Table => output::data(table(&list.rows, |row| list.limit(row), seconds(ca.now)))?,
         }
         Ok(Exit::Ok)
     }
 }
 
-fn table(rows: &[ApiKeyRow], now: u64) -> Table {
-    let mut table = Table::new(["ID", "NAME", "MODELS", "METHODS", "EXPIRES", "STATE", "LOCAL-ONLY"]);
-    for ListedKey { row, local_only } in rows.iter().map(ListedKey::of) {
+fn table(rows: &[ApiKeyRow], limit_of: impl Fn(&ApiKeyRow) -> Option<KeyLimit>, now: u64) -> Table {
+    let mut table =
+        Table::new(["ID", "NAME", "MODELS", "METHODS", "EXPIRES", "STATE", "LOCAL-ONLY", "LIMIT"]);
+    for ListedKey { row, local_only, .. } in rows.iter().map(|row| ListedKey::new(row, None)) {
         table.row([
             row.id.to_string(),
             row.name.clone(),
@@ -275,6 +356,7 @@ fn table(rows: &[ApiKeyRow], now: u64) -> Table {
             },
             state(row.state).to_owned(),
             if local_only { "yes" } else { "no" }.to_owned(),
+            if row.state == ApiKeyState::Live { describe_limit(limit_of(&row)) } else { String::new() },
         ]);
     }
     table
@@ -291,7 +373,7 @@ const fn state(state: ApiKeyState) -> &'static str {
 impl RevokeArgs {
     fn run(self, format: Format) -> Outcome {
         let (row, ca) = self.revoke()?;
-        format.write(format_args!("revoked {} ({})\n", row.id, row.name), &ListedKey::of(&row))?;
+        format.write(format_args!("revoked {} ({})\n", row.id, row.name), &ListedKey::new(&row, None))?;
         let exit = ca.confirm("gateways accept the key");
         if exit == Exit::Ok && ca.is_published() {
             output::note(
@@ -350,7 +432,7 @@ fn select<'a>(rows: &'a [ApiKeyRow], wanted: &str) -> Result<&'a ApiKeyRow, Fail
                 Exit::Failure,
                 what,
                 output::abbreviated_list(&described),
-                "revoke each by its id or id prefix",
+                "name one by its id or id prefix",
             ))
         }
     }
@@ -443,7 +525,7 @@ mod tests {
         );
         assert!(message.ends_with(&format!("keys revoke {} --data-dir /line", created.id)), "{message}");
         let rows = ca.authority.keys(ca.now).unwrap();
-        let text = table(&rows, seconds(ca.now)).to_string();
+        let text = table(&rows, |_| None, seconds(ca.now)).to_string();
         assert!(text.contains(&created.id) && text.contains("press-7") && text.contains("live"), "{text}");
         assert!(!serde_json::to_string(&rows).unwrap().contains("hash"));
 
@@ -465,18 +547,15 @@ mod tests {
             CreateArgs { local_only: true, ..create_args(&machine, "press-7") }.create().unwrap();
         assert!(created.instructions(seconds(ca.now), "", "").contains("never go to an upstream"));
         let rows = ca.authority.keys(ca.now).unwrap();
-        let listed = |at: usize| serde_json::to_value(ListedKey::of(&rows[at])).unwrap();
+        let listed = |at: usize| serde_json::to_value(ListedKey::new(&rows[at], None)).unwrap();
         for (json, local_only) in
             [(serde_json::to_value(&created).unwrap(), true), (listed(0), true), (listed(1), false)]
         {
             assert_eq!(json["local_only"], local_only);
             assert_eq!(json["methods"], serde_json::json!(["infer", "models.list", "models.get"]));
         }
-        let text = table(&rows, seconds(ca.now)).to_string();
-        assert!(
-            text.lines().any(|line| line.contains("press-7") && line.trim_end().ends_with("yes")),
-            "{text}"
-        );
+        let text = table(&rows, |_| None, seconds(ca.now)).to_string();
+        assert!(text.lines().any(|line| line.contains("press-7") && line.contains(" yes ")), "{text}");
     }
 
     #[test]
@@ -520,7 +599,7 @@ mod tests {
         for nothing in ["", "1b", "ff"] {
             assert!(select(&rows, nothing).is_err(), "{nothing}");
         }
-        let text = table(&rows, 100).to_string();
+        let text = table(&rows, |_| None, 100).to_string();
         assert!(text.contains("90d") && text.contains("revoked") && text.contains("expired"), "{text}");
         let truncated = "lsk_1a1a1a1a1a1a1a1a_BwcH";
         assert_eq!(

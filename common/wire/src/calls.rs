@@ -390,6 +390,13 @@ impl MemberState {
         }
     }
 
+    /// Whether the member runs this release or an earlier one. `false` if its version is not known.
+    #[must_use]
+    pub fn runs_up_to(&self, release: [u32; 3]) -> bool {
+        let numbers: Result<Vec<u32>, _> = self.software.split('.').map(str::parse).collect();
+        numbers.is_ok_and(|numbers| numbers[..] <= release[..])
+    }
+
     /// Returns the announced address, then the additional ones: at most [`MEMBER_ADDRESSES_MAX`].
     pub fn all_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         std::iter::once(self.address).chain(self.addresses.iter().copied()).take(MEMBER_ADDRESSES_MAX)

@@ -69,7 +69,8 @@ pub struct ApiKey {
     /// When the key expires, in seconds since 1970; `None` if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
-    /// The rate limit in requests per second, which overrides the gateway's.
+    /// The rate limit in whole requests per second, which overrides the gateway's. A
+    /// [`KeyRevision`](crate::KeyRevision) has the exact one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
     /// The burst size, which overrides the gateway's. Requires `rate`.

@@ -28,6 +28,7 @@ pub mod gateway_method;
 mod ids;
 pub mod image_check;
 mod jobs;
+mod key_limit;
 mod keys;
 pub mod line;
 mod lists;
@@ -78,6 +79,7 @@ pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, RequestId, Role};
 pub use jobs::{EngineConnectParams, EnginePort, JobsAnswer, JobsRequest};
+pub use key_limit::{InvalidRate, KeyLimit, KeyRevision, Rate};
 pub use keys::{
     API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX,
     API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,

@@ -1,6 +1,6 @@
 //! Management methods for operators: login, API keys, model versions and sample models.
 
-mod keys;
+pub(crate) mod keys;
 pub mod login;
 mod samples;
 mod versions;

@@ -71,6 +71,7 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("samples.install", json!({})),
         ("keys.list", json!({})),
         ("keys.create", json!({"name": "camera", "methods": ["infer"], "expires_in_s": 60})),
+        ("keys.update", json!({"id": KEY, "rate": null})),
         ("keys.revoke", json!({"id": KEY})),
         ("auth.whoami", json!({})),
         ("auth.logout", json!({})),

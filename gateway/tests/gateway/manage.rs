@@ -67,6 +67,15 @@ impl Management for FakeBackend {
         Box::pin(async { key.ok_or_else(|| Fault::new(FaultCode::Busy, "made up")) })
     }
 
+    fn update_key(
+        &self,
+        _id: ApiKeyId,
+        _limit: Option<lineside_wire::KeyLimit>,
+        _by: String,
+    ) -> BackendFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn revoke_key(&self, _id: ApiKeyId, _by: String) -> BackendFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }

@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, time::SystemTime};
 
-use lineside_wire::{API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, RevokedApiKey};
+use lineside_wire::{
+    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, KeyLimit, KeyRevision, RevokedApiKey,
+};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
@@ -14,6 +16,7 @@ use crate::{
     ApiKeyId,
     authority::{ApiKeyRow, ApiKeyState},
     encoding::hex,
+    trust::key_limits::{self, KeyRevisions},
 };
 
 /// A stored API key.
@@ -55,6 +58,7 @@ pub(in crate::authority) struct TooManyKeys;
 pub(in crate::authority) struct ListedKeys {
     pub(in crate::authority) live: BTreeMap<[u8; 8], ApiKey>,
     pub(in crate::authority) revoked: BTreeMap<[u8; 8], RevokedApiKey>,
+    pub(in crate::authority) revisions: KeyRevisions,
 }
 
 impl Entry {
@@ -123,6 +127,24 @@ impl Registry {
         Ok(())
     }
 
+    /// Sets the limit of a key that has not expired. Returns the key's name and its previous limit, or `None` if there is
+    /// no such key.
+    pub(in crate::authority) fn set_key_limit(
+        &mut self,
+        id: ApiKeyId,
+        limit: Option<KeyLimit>,
+        now: SystemTime,
+    ) -> Option<(String, Option<KeyLimit>)> {
+        let now = seconds(now);
+        let is_live = |entry: &&mut Entry| entry.id == id.0 && entry.expires.is_none_or(|end| now < end);
+        let entry = self.keys.iter_mut().find(is_live)?;
+        let previous = self.key_revisions.get(&id.0).copied();
+        let before = previous.map_or_else(|| KeyLimit::of_whole(entry.rate, entry.burst), |it| it.limit);
+        self.key_revisions.insert(id.0, KeyRevision::next(id.0, previous.as_ref(), limit, now));
+        (entry.rate, entry.burst) = KeyLimit::to_whole(limit);
+        Some((entry.name.clone(), before))
+    }
+
     /// Revokes a key, or removes an expired one. Returns `None` if no key has this id.
     pub(in crate::authority) fn revoke_key(&mut self, id: ApiKeyId, now: SystemTime) -> Option<ApiKeyRow> {
         let at = self.keys.iter().position(|entry| entry.id == id.0)?;
@@ -155,12 +177,14 @@ impl Registry {
         let live = self.keys.iter().filter(|entry| !is_past(entry.expires, now));
         let revoked = self.revoked_keys.iter().filter(|revocation| !is_past(revocation.ends, now));
         ListedKeys {
+            revisions: key_limits::newest(live.clone().map(|entry| entry.id), [&self.key_revisions]),
             live: live.map(|entry| (entry.id, entry.key())).collect(),
             revoked: revoked.map(|revocation| (revocation.id, revocation.to_wire())).collect(),
         }
     }
 
-    /// Merges the keys of another CA host's list. The result is the union, without the keys that either host revoked.
+    /// Merges the keys of another CA host's list. The result is the union, without the keys that either host revoked,
+    /// and with the newest revision of each key.
     ///
     /// If the union exceeds the limits, the lowest ids are kept. That is arbitrary, but both hosts reach the same
     /// result, and the list's revocations are not delayed until an operator frees space.
@@ -180,14 +204,22 @@ impl Registry {
                 self.keys.push(Entry::new(key, None));
             }
         }
+        let ids = self.keys.iter().map(|entry| entry.id);
+        self.key_revisions = key_limits::newest(ids, [&self.key_revisions, &remote.revisions]);
+        for entry in &mut self.keys {
+            if let Some(revision) = self.key_revisions.get(&entry.id) {
+                (entry.rate, entry.burst) = KeyLimit::to_whole(revision.limit);
+            }
+        }
         self.prune_revoked_keys(now);
         self.enforce_key_limits(now);
     }
 
-    /// Returns whether `remote` has all local keys and key revocations, and no key that was revoked locally.
+    /// Returns whether `remote` has all local keys, revisions and key revocations, and no key that was revoked locally.
     pub(super) fn has_same_keys(&self, remote: &ListedKeys, now: u64) -> bool {
         let ours = self.listed_keys(now);
         ours.live.keys().all(|id| remote.live.contains_key(id))
+            && ours.revisions.iter().all(|(id, revision)| Some(revision) <= remote.revisions.get(id))
             && ours.revoked.keys().all(|id| remote.revoked.contains_key(id))
             && remote.live.keys().all(|id| !ours.revoked.contains_key(id))
     }

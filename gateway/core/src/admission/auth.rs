@@ -21,9 +21,9 @@ use std::{
 use arc_swap::ArcSwap;
 use http::{HeaderMap, StatusCode, header};
 use lineside_balancer::Policy;
-use lineside_certs::{API_KEY_MARK, ApiKeyId, Clock, PeerIdentity, roles};
+use lineside_certs::{API_KEY_MARK, ApiKeyId, ApiKeyRow, Clock, PeerIdentity, Trust, roles};
 use lineside_jobs::Owner;
-use lineside_wire::{ApiKey, Fault, FaultCode, Role, method};
+use lineside_wire::{ApiKey, Fault, FaultCode, KeyLimit, Role, method};
 use tokio::sync::watch;
 
 #[expect(deprecated, reason = "released programs import it from here")]
@@ -149,13 +149,30 @@ impl Auth {
         }
     }
 
-    /// Replaces the API keys, immediately and for open connections too. A key with its own rate limit keeps its usage
-    /// while that limit is unchanged.
+    /// Replaces the API keys by those of a trust list, immediately and for open connections too. A key with its own rate
+    /// limit keeps its usage while that limit is unchanged.
     ///
-    /// Call this at startup and whenever the trust list changes: `auth.set_keys(trust.keys().to_vec())`, with
-    /// [`Trust::keys`](lineside_certs::Trust::keys). No key is valid before the first call. If each list is applied
-    /// promptly, a revocation reaches every gateway within five seconds.
+    /// Call this at startup and whenever the trust list changes. No key is valid before the first call. If each list is
+    /// applied promptly, a revocation or an update reaches every gateway within five seconds.
+    pub fn set_trust(&self, trust: &Trust) {
+        self.install_keys(trust.keys().iter().map(|key| (key.clone(), trust.key_limit(key))));
+    }
+
+    /// Replaces the API keys by some that come from no trust list, and therefore have whole rates.
     pub fn set_keys(&self, keys: Vec<ApiKey>) {
+        let with_limit = |key: ApiKey| {
+            let limit = KeyLimit::of_whole(key.rate, key.burst);
+            (key, limit)
+        };
+        self.install_keys(keys.into_iter().map(with_limit));
+    }
+
+    /// Returns the limit of a key's own that this gateway applies.
+    pub fn key_limit(&self, row: &ApiKeyRow) -> Option<KeyLimit> {
+        self.keys.load().limit(row.id.0, KeyLimit::of_whole(row.rate, row.burst))
+    }
+
+    fn install_keys(&self, keys: impl Iterator<Item = (ApiKey, Option<KeyLimit>)>) {
         let _guard = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
         let next = KeyRing::new(keys, &self.keys.load());
         self.keys.store(Arc::new(next));

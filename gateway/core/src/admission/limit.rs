@@ -42,7 +42,7 @@ use governor::{
     clock::{Clock, Reference as _},
     middleware::StateInformationMiddleware,
 };
-use lineside_wire::NodeId;
+use lineside_wire::{KeyLimit, NodeId};
 
 use crate::config::GatewayConfig;
 pub(crate) use batch::Batch;
@@ -158,6 +158,13 @@ impl Limiter {
     /// Creates a limiter of `rate` tokens per second. The burst defaults to one second's tokens.
     pub fn new(limit: Limit, rate: NonZeroU32, burst: Option<NonZeroU32>) -> Self {
         Self::with_clock(limit, quota(rate, burst), CLIENTS_MAX, TokioClock)
+    }
+
+    /// Creates the limiter for API keys with this limit of their own.
+    pub(crate) fn for_key(limit: KeyLimit) -> Self {
+        let quota = Quota::with_period(limit.rate.interval().max(Duration::from_nanos(1)));
+        let quota = quota.expect("the period is not zero").allow_burst(limit.burst_size());
+        Self::with_clock(Limit::Client, quota, CLIENTS_MAX, TokioClock)
     }
 
     /// Creates the limiter for invalid API keys.

@@ -4,8 +4,8 @@ use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey};
 use lineside_diagnosis::redundancy::MachineLosses;
 use lineside_wire::{
-    DesiredModel, Fault, ModelName, ModelVersion, NodeId, RollbackParams, RollbackResult,
-    versions::DesiredPage,
+    DesiredModel, Fault, FaultCode, KeyLimit, ModelName, ModelVersion, NodeId, Rate, RollbackParams,
+    RollbackResult, versions::DesiredPage,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -26,6 +26,25 @@ pub trait Management: Sync {
 
     /// Creates a key that expires at `end` at the latest, in seconds since 1970.
     fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey>;
+
+    /// Like [`Self::create_key`], with the exact `rate` of which the order has the next whole number.
+    fn create_key_with_rate(
+        &self,
+        order: ApiKeyOrder,
+        rate: Option<Rate>,
+        end: u64,
+        by: String,
+    ) -> FaultFuture<'_, WholeApiKey> {
+        if rate.is_some_and(|rate| rate != rate.rounded_up().into()) {
+            return unsupported("this gateway creates only keys with a whole rate per second");
+        }
+        self.create_key(order, end, by)
+    }
+
+    /// Sets the rate limit of a key. `None` gives it the gateway's.
+    fn update_key(&self, _id: ApiKeyId, _limit: Option<KeyLimit>, _by: String) -> FaultFuture<'_, ()> {
+        unsupported("this gateway cannot update keys")
+    }
 
     /// Revokes a key. Succeeds if the key is already gone.
     fn revoke_key(&self, id: ApiKeyId, by: String) -> FaultFuture<'_, ()>;
@@ -60,6 +79,10 @@ pub trait Management: Sync {
     fn redundancy(&self, _deadline: Instant, _now: u64) -> BoxFuture<'_, Vec<MachineLosses>> {
         Box::pin(async { Vec::new() })
     }
+}
+
+fn unsupported<'a, T>(why: &'static str) -> FaultFuture<'a, T> {
+    Box::pin(async move { Err(Fault::new(FaultCode::MethodNotFound, why)) })
 }
 
 /// The result of `models.check_rollback`.

@@ -32,6 +32,10 @@ pub(super) fn schemas() -> Value {
         })),
         "Keys": object(&["keys"], &json!({
             "keys": list("Key"),
+            "default_limit": {
+                "type": ["object", "null"], "properties": {"per_second": {"type": "number"}, "burst": schema("Count")},
+                "description": "This gateway's limit for keys without their own, if it has one.",
+            },
             "default_expires": {
                 "type": "object", "additionalProperties": {"type": "integer"},
                 "description": "For each role that the caller may give a key: when that key would expire without \
@@ -42,11 +46,22 @@ pub(super) fn schemas() -> Value {
             "id": text, "name": text, "models": texts, "methods": texts, "created": seconds, "expires": seconds,
             "rate": or_null("integer"), "burst": or_null("integer"),
             "state": one_of(&["live", "expired", "revoked"]), "local_only": flag, "revocable": flag,
-            "why_not_revocable": or_null("string"), "role": or_null("string"),
+            "why_not_revocable": or_null("string"), "role": or_null("string"), "limit": schema("KeyLimit"),
+            "updatable": flag, "why_not_updatable": or_null("string"),
         })),
+        "Rate": {"type": ["number", "string"], "description": "Requests per second, or text such as 100/min."},
+        "NewRate": {"type": ["number", "string", "null"]},
+        "NewBurst": {"type": ["integer", "null"], "minimum": 1},
+        "KeyLimit": {
+            "type": ["object", "null"], "required": ["rate", "per_second", "burst"],
+            "properties": {"rate": text, "per_second": {"type": "number"}, "burst": schema("Count")},
+            "description": "A live key's own rate limit. The key's field rate is rounded up to a whole number.",
+        },
+        "UpdatedKey": object(&["id", "name", "limit"], &json!({"id": text, "name": text, "limit": schema("KeyLimit")})),
         "NewKey": object(&["key", "id", "name", "models", "methods", "expires"], &json!({
             "key": {"type": "string", "description": "The whole key. It is returned only this once."},
             "id": text, "name": text, "models": texts, "methods": texts, "expires": seconds, "local_only": flag,
+            "limit": schema("KeyLimit"),
         })),
         "Caller": object(&["logged_in", "kind", "models", "may", "keys"], &json!({
             "logged_in": flag, "kind": one_of(&["login", "key", "certificate", "anonymous"]),

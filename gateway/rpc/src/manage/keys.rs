@@ -1,15 +1,15 @@
-//! `keys.list`, `keys.create` and `keys.revoke`, within the bounds of the caller's own key.
+//! `keys.list`, `keys.create`, `keys.update` and `keys.revoke`, within the bounds of the caller's own key.
 
-use std::time::Duration;
+use std::{num::NonZeroU32, time::Duration};
 
-use lineside_certs::{AccessRole, ApiKeyId, ApiKeyRow, ApiKeyState};
+use lineside_certs::{AccessRole, ApiKeyRow, ApiKeyState};
 use lineside_gateway_core::{
-    admission::auth::{Caller, KeyRequest},
+    admission::auth::{Caller, Delegation, KeyRequest},
     cluster::management::Management,
     gateway::shared::Shared,
 };
-use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode};
-use serde::Deserialize;
+use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode, KeyLimit, KeyRevision, Rate};
+use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
@@ -28,9 +28,37 @@ pub struct CreateParams {
     methods: Option<Vec<String>>,
     models: Option<Vec<String>>,
     expires_in_s: Option<u64>,
-    rate: Option<u32>,
+    rate: Option<RateParam>,
     burst: Option<u32>,
     local_only: Option<bool>,
+}
+
+/// The params of `keys.update`. A field that is absent stays as it is, and `null` restores its default.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[expect(clippy::option_option, reason = "a field is kept, reset or set")]
+pub(crate) struct UpdateParams {
+    id: String,
+    #[serde(default, deserialize_with = "present_field")]
+    rate: Option<Option<RateParam>>,
+    #[serde(default, deserialize_with = "present_field")]
+    burst: Option<Option<NonZeroU32>>,
+}
+
+/// A rate as a number of requests per second, or as text such as `100/min`.
+#[derive(Debug)]
+struct RateParam(Rate);
+
+impl<'de> Deserialize<'de> for RateParam {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = Value::deserialize(deserializer)?;
+        let text = value.as_str().map(str::to_owned).or_else(|| Some(value.as_f64()?.to_string()));
+        text.unwrap_or_default().parse().map(Self).map_err(D::Error::custom)
+    }
+}
+
+fn present_field<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
 }
 
 #[derive(Debug, Deserialize)]
@@ -51,6 +79,11 @@ pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault>
         let obstacle = bounds.may_revoke(row).err();
         key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
         key["why_not_revocable"] = obstacle.into();
+        let (is_live, limit) = (row.state == ApiKeyState::Live, shard.shared.auth.key_limit(row));
+        key["limit"] = json!(limit.filter(|_| is_live).map(KeyLimit::describe));
+        let obstacle = bounds.may_update(row, limit).err();
+        key["updatable"] = (is_live && obstacle.is_none()).into();
+        key["why_not_updatable"] = obstacle.into();
         key
     };
     // `create` asks the same function, so a form can offer exactly what it will get.
@@ -59,7 +92,11 @@ pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault>
         Some((role.as_str().to_owned(), json!(end)))
     };
     let roles = [AccessRole::Client, AccessRole::Viewer, AccessRole::Operator, AccessRole::Engineer];
+    let config = shard.shared.config();
+    let default_limit = (config.client_rate() > 0.0)
+        .then(|| json!({"per_second": config.client_rate(), "burst": config.burst}));
     Ok(json!({
+        "default_limit": default_limit,
         "keys": rows.iter().filter(|row| bounds.sees(row)).map(listed).collect::<Vec<_>>(),
         "default_expires": roles.into_iter().filter_map(default_expiry).collect::<Map<_, _>>(),
     }))
@@ -79,17 +116,17 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
         (role, None) => role.unwrap_or_default().methods(),
     };
     let lifetime = expires_in_s.map(Duration::from_secs);
-    let request = KeyRequest { name, methods, models, lifetime, rate, burst, local_only };
+    let request = KeyRequest { name, methods, models, lifetime, rate: None, burst, local_only };
     let is_locked = authority.is_authority_locked().await;
-    let (order, end) = shard
+    let (order, end, rate) = shard
         .shared
         .auth
         .delegation(caller)
         .with_ca_locked(is_locked)
-        .order(request)
+        .order_with_rate(request, rate.map(|rate| rate.0))
         .map_err(|why| exceeds("create", &why))?;
-    let key = authority.create_key(order.clone(), end, caller.to_string()).await?;
-    until_in_force(&shard.shared, key.id(), true).await;
+    let key = authority.create_key_with_rate(order.clone(), rate, end, caller.to_string()).await?;
+    until_in_force(&shard.shared, || shard.shared.auth.key_of(key.id().0).is_some()).await;
     let (methods, local_only) = split(&order.methods);
     Ok(json!({
         "key": key.to_string(),
@@ -99,19 +136,39 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
         "methods": methods,
         "expires": end,
         "local_only": local_only,
+        "limit": rate.map(|rate| KeyLimit::new(rate, order.burst.and_then(NonZeroU32::new)).describe()),
     }))
+}
+
+pub(crate) async fn update(shard: &Shard, caller: &Caller, params: UpdateParams) -> Result<Value, Fault> {
+    let (authority, auth) = (authority(shard)?, &shard.shared.auth);
+    let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
+    let bounds = auth.delegation(caller).with_ca_locked(is_locked);
+    let row = find(&rows, &params.id, &bounds)?;
+    let rate = params.rate.map(|rate| rate.map(|rate| rate.0));
+    let limit = KeyLimit::updated(auth.key_limit(row), rate, params.burst).map_err(invalid)?;
+    bounds.may_update(row, limit).map_err(|why| exceeds("update", &why))?;
+    KeyRevision::check_ca_hosts(&shard.cluster.members().members)
+        .map_err(|why| Fault::new(FaultCode::PermissionDenied, format!("cannot update this key: {why}")))?;
+    authority.update_key(row.id, limit, caller.to_string()).await?;
+    until_in_force(&shard.shared, || auth.key_limit(row) == limit).await;
+    Ok(json!({"id": row.id.to_string(), "name": row.name, "limit": limit.map(KeyLimit::describe)}))
 }
 
 pub(super) async fn revoke(shard: &Shard, caller: &Caller, params: &RevokeParams) -> Result<Value, Fault> {
     let authority = authority(shard)?;
     let (rows, bounds) = (authority.keys().await?, shard.shared.auth.delegation(caller));
-    // Errors do not quote the id, which may be a whole key.
-    let row = rows.iter().find(|row| row.id.to_string() == params.id && bounds.sees(row));
-    let row = row.ok_or_else(|| invalid("id: there is no key with this id; keys.list shows them"))?;
+    let row = find(&rows, &params.id, &bounds)?;
     bounds.may_revoke(row).map_err(|why| exceeds("revoke", &why))?;
     authority.revoke_key(row.id, caller.to_string()).await?;
-    until_in_force(&shard.shared, row.id, false).await;
+    until_in_force(&shard.shared, || shard.shared.auth.key_of(row.id.0).is_none()).await;
     Ok(json!({}))
+}
+
+fn find<'a>(rows: &'a [ApiKeyRow], id: &str, bounds: &Delegation) -> Result<&'a ApiKeyRow, Fault> {
+    let row = rows.iter().find(|row| row.id.to_string() == id && bounds.sees(row));
+    // The error does not quote the id, which may be a whole key.
+    row.ok_or_else(|| invalid("id: there is no key with this id; keys.list shows them"))
 }
 
 /// Returns the management backend if this is a CA host.
@@ -133,10 +190,10 @@ fn authority(shard: &Shard) -> Result<&dyn Management, Fault> {
     Err(Fault::new(FaultCode::PermissionDenied, format!("keys are managed on a CA host only: {remedy}")))
 }
 
-/// Waits until this gateway accepts a key, or rejects it, so that the caller's next request sees the change.
-async fn until_in_force(shared: &Shared, id: ApiKeyId, is_valid: bool) {
+/// Waits until this gateway has applied a change of its keys, so that the caller's next request sees it.
+async fn until_in_force(shared: &Shared, is_applied: impl Fn() -> bool + Send + Sync) {
     let mut changes = shared.auth.keys_changed.subscribe();
-    let in_force = changes.wait_for(|_| shared.auth.key_of(id.0).is_some() == is_valid);
+    let in_force = changes.wait_for(|_| is_applied());
     drop(timeout(IN_FORCE_TIMEOUT, in_force).await);
 }
 

@@ -1,12 +1,12 @@
 //! Methods that are plain functions. Their params and results are their own types, which can grow.
 
 use futures_util::future::BoxFuture;
-use lineside_gateway_core::admission::auth::Caller;
+use lineside_gateway_core::{admission::auth::Caller, cluster::deadline::in_time};
 use lineside_wire::{Fault, decode_part};
 use tokio::time::Instant;
 
 use super::{After, Params, Query, RpcResult, answer_query, json::Json};
-use crate::{services::Shard, stations};
+use crate::{manage::keys, services::Shard, stations};
 
 /// Serves a call. It returns by the deadline, and restricts an [`RpcResult::Scoped`] to the caller's models.
 pub(crate) type Handler = for<'a> fn(Request<'a>) -> Response<'a>;
@@ -47,4 +47,10 @@ pub(super) fn list_requests(request: Request<'_>) -> Response<'_> {
 
 pub(super) fn list_stations(Request { shard, caller, deadline, .. }: Request<'_>) -> Response<'_> {
     Box::pin(async move { Ok(RpcResult::Stations(stations::list(shard, caller, deadline).await)) })
+}
+
+pub(super) fn update_key(Request { shard, caller, params, deadline }: Request<'_>) -> Response<'_> {
+    Box::pin(async move {
+        in_time(deadline, keys::update(shard, caller, params.read()?)).await.map(RpcResult::Scoped)
+    })
 }

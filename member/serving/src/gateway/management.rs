@@ -13,8 +13,8 @@ use lineside_member_control::{
     models::{RollbackOrder, ask_desired, check_rollback, push_targets},
 };
 use lineside_wire::{
-    DesiredModel, DesiredParams, Empty, Fault, FaultCode, ModelName, RollbackParams, RollbackResult,
-    Standing, StatisticsParams, StatisticsResult, method, versions::DesiredPage,
+    DesiredModel, DesiredParams, Empty, Fault, FaultCode, KeyLimit, ModelName, Rate, RollbackParams,
+    RollbackResult, Standing, StatisticsParams, StatisticsResult, method, versions::DesiredPage,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -39,15 +39,31 @@ impl Management for ClusterBackend {
         Box::pin(async { self.authority()?.run(|authority, now| authority.keys(now)).await })
     }
 
-    fn create_key(&self, mut order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey> {
+    fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey> {
+        self.create_key_with_rate(order, None, end, by)
+    }
+
+    fn create_key_with_rate(
+        &self,
+        mut order: ApiKeyOrder,
+        rate: Option<Rate>,
+        end: u64,
+        by: String,
+    ) -> FaultFuture<'_, WholeApiKey> {
         Box::pin(async move {
             let created = self.authority()?.run(move |authority, now| {
                 // Compute the lifetime only now, so that time in the queue cannot let the key outlive its creator's.
                 let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
                 order.lifetime = Some(Duration::from_secs(end.saturating_sub(now_s)));
-                authority.create_key_for(&by, &order, now)
+                authority.create_key_with_rate(&by, &order, rate, now)
             });
             created.await
+        })
+    }
+
+    fn update_key(&self, id: ApiKeyId, limit: Option<KeyLimit>, by: String) -> FaultFuture<'_, ()> {
+        Box::pin(async move {
+            self.authority()?.run(move |authority, now| authority.update_key(&by, id, limit, now)).await
         })
     }
 

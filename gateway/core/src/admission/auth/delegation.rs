@@ -1,11 +1,11 @@
-//! Decides which keys a caller may create and revoke: only those whose rights do not exceed its own. Pure.
+//! Decides which keys a caller may create, update and revoke: only those whose rights do not exceed its own. Pure.
 
-use std::{sync::Arc, time::Duration};
+use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, ApiKeyRow};
-use lineside_wire::{API_KEY_LOCAL_ONLY, ApiKey, allows_method, matches_pattern, method};
+use lineside_wire::{API_KEY_LOCAL_ONLY, ApiKey, KeyLimit, Rate, allows_method, matches_pattern, method};
 
-use super::{Auth, Caller, Who, seconds};
+use super::{Auth, Caller, KeyRing, Who, seconds};
 
 /// The methods allowed to a key that outlives the login that created it, so that an intercepted login cannot leave an
 /// operator's key behind.
@@ -27,6 +27,8 @@ type Quota = (f64, u32);
 pub struct Delegation {
     /// The caller's key. `None` for an admin's certificate, which has no bounds.
     own: Option<Arc<ApiKey>>,
+    /// The exact limits of all keys.
+    keys: Arc<KeyRing>,
     is_login: bool,
     /// Whether the caller is a login that was given the passphrase of the CA key.
     has_passphrase: bool,
@@ -63,6 +65,7 @@ impl Auth {
             has_passphrase: self.has_passphrase(caller),
             is_ca_locked: false,
             own,
+            keys: self.keys.load_full(),
             default_quota: (config.client_rate() > 0.0).then_some((config.client_rate(), config.burst)),
             now: seconds(self.clock.now()),
         }
@@ -81,6 +84,18 @@ impl Delegation {
     /// # Errors
     /// The key's rights would exceed the caller's. The message explains how.
     pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), String> {
+        self.order_with_rate(request, None).map(|(order, end, _)| (order, end))
+    }
+
+    /// Like [`Self::order`], where `exact_rate` replaces the request's whole one. Also returns the key's exact rate.
+    ///
+    /// # Errors
+    /// Those of [`Self::order`].
+    pub fn order_with_rate(
+        &self,
+        request: KeyRequest,
+        exact_rate: Option<Rate>,
+    ) -> Result<(ApiKeyOrder, u64, Option<Rate>), String> {
         let KeyRequest { name, mut methods, models, lifetime, rate, burst, local_only } = request;
         let own = self.own.as_deref();
         let is_named = methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY);
@@ -88,29 +103,21 @@ impl Delegation {
             methods.push(API_KEY_LOCAL_ONLY.to_owned());
         }
         let models = models.or_else(|| Some(own?.models.clone())).unwrap_or_else(|| vec!["*".to_owned()]);
-        let (rate, burst) = match own {
-            Some(own) if rate.is_none() => (own.rate, burst.or(own.burst)),
-            _ => (rate, burst),
+        let (exact_rate, burst) = match (exact_rate, rate, self.own_limit()) {
+            (None, None, Some(own)) => (Some(own.rate), burst.or(own.burst.map(NonZeroU32::get))),
+            _ => (exact_rate.or_else(|| Some(NonZeroU32::new(rate?)?.into())), burst),
         };
+        let limit = exact_rate.map(|rate| KeyLimit::new(rate, burst.and_then(NonZeroU32::new)));
         let latest = self.latest_expiry(&methods);
         let end = match lifetime {
             Some(lifetime) => self.now.saturating_add(lifetime.as_secs()),
             None => (self.now + API_KEY_LIFETIME.as_secs()).min(latest.unwrap_or(u64::MAX)),
         };
-        self.check_rights(&models, &methods, quota(rate, burst))?;
-        if let Some(latest) = latest.filter(|latest| *latest < end) {
-            let left = latest.saturating_sub(self.now);
-            return Err(if self.lacks_passphrase() {
-                format!(
-                    "it must expire with the login, within {left} s, because the CA key has a passphrase that \
-                     `lineside login` was not given"
-                )
-            } else {
-                format!("with these methods it must expire within {left} s")
-            });
-        }
+        self.check_rights(&models, &methods, limit)?;
+        self.check_expiry(&methods, end)?;
+        let rate = KeyLimit::to_whole(limit).0.or(rate);
         let lifetime = Some(Duration::from_secs(end.saturating_sub(self.now)));
-        Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end))
+        Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end, exact_rate))
     }
 
     /// Whether the caller may see a key, which must name no model outside the caller's scope.
@@ -121,13 +128,45 @@ impl Delegation {
     /// # Errors
     /// The key's rights exceed the caller's. The message explains how.
     pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), String> {
-        self.check_rights(&row.models, &row.methods, quota(row.rate, row.burst))?;
+        self.check_rights(&row.models, &row.methods, self.limit_of(row))?;
         // A login is shorter than nearly every key, and must be able to revoke one that leaked.
         let own_expiry = self.own.as_ref().and_then(|own| own.expires).filter(|_| !self.is_login);
         if own_expiry.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
             return Err("it expires later than the caller's key".to_owned());
         }
         Ok(())
+    }
+
+    /// Checks that the caller could create this key, both as it is and with the new `limit`.
+    ///
+    /// # Errors
+    /// The key's rights exceed the caller's. The message explains how.
+    pub fn may_update(&self, row: &ApiKeyRow, limit: Option<KeyLimit>) -> Result<(), String> {
+        self.check_rights(&row.models, &row.methods, self.limit_of(row))?;
+        self.check_rights(&row.models, &row.methods, limit)?;
+        self.check_expiry(&row.methods, row.expires.unwrap_or(u64::MAX))
+    }
+
+    fn limit_of(&self, row: &ApiKeyRow) -> Option<KeyLimit> {
+        self.keys.limit(row.id.0, KeyLimit::of_whole(row.rate, row.burst))
+    }
+
+    fn own_limit(&self) -> Option<KeyLimit> {
+        let own = self.own.as_ref()?;
+        self.keys.limit(*own.id, KeyLimit::of_whole(own.rate, own.burst))
+    }
+
+    fn check_expiry(&self, methods: &[String], end: u64) -> Result<(), String> {
+        let Some(latest) = self.latest_expiry(methods).filter(|latest| *latest < end) else { return Ok(()) };
+        let left = latest.saturating_sub(self.now);
+        Err(if self.lacks_passphrase() {
+            format!(
+                "it must expire with the login, within {left} s, because the CA key has a passphrase that \
+                 `lineside login` was not given"
+            )
+        } else {
+            format!("with these methods it must expire within {left} s")
+        })
     }
 
     const fn lacks_passphrase(&self) -> bool {
@@ -148,7 +187,7 @@ impl Delegation {
         &self,
         models: &[String],
         methods: &[String],
-        requested: Option<Quota>,
+        requested: Option<KeyLimit>,
     ) -> Result<(), String> {
         let Some(own) = &self.own else { return Ok(()) };
         // A `*` in an entry is matched as text, and so only by a `*` of the caller's.
@@ -162,7 +201,7 @@ impl Delegation {
         if own.is_local_only() && !methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY) {
             return Err("the caller is local-only, and this key is not".to_owned());
         }
-        let own_quota = quota(own.rate, own.burst);
+        let (own_quota, requested) = (self.own_limit().map(quota), requested.map(quota));
         let Some((rate, burst)) = own_quota.or(self.default_quota) else { return Ok(()) };
         // A key without a limit of its own has that of each gateway, which can be higher.
         if requested.map_or(own_quota.is_some(), |requested| rate < requested.0 || burst < requested.1) {
@@ -172,8 +211,8 @@ impl Delegation {
     }
 }
 
-fn quota(rate: Option<u32>, burst: Option<u32>) -> Option<Quota> {
-    rate.map(|rate| (f64::from(rate), burst.unwrap_or(rate)))
+fn quota(limit: KeyLimit) -> Quota {
+    (limit.rate.per_second(), limit.burst_size().get())
 }
 
 fn covers_models(own: &ApiKey, pattern: &str) -> bool {
@@ -206,6 +245,7 @@ mod tests {
         };
         Delegation {
             own: Some(Arc::new(own)),
+            keys: Arc::default(),
             is_login: false,
             has_passphrase: false,
             is_ca_locked: false,
@@ -243,6 +283,39 @@ mod tests {
         let with = |rate, burst| own.order(KeyRequest { rate, burst, ..key_request(&["infer"]) }).is_ok();
         assert!(with(None, None) && with(Some(10), Some(20)));
         assert!(!with(Some(11), None) && !with(Some(1), Some(21)));
+    }
+
+    #[test]
+    fn a_fraction_is_inherited_and_bounds_new_keys_and_updates_exactly() {
+        let limit = |rate: &str| Some(KeyLimit::new(rate.parse().unwrap(), None));
+        let own = of(&["*"], &["infer"], Some(1));
+        let key = ApiKey::clone(own.own.as_ref().unwrap());
+        let child = ApiKey { id: [3; 8].into(), ..key.clone() };
+        let keys = KeyRing::new([(key, limit("30/min")), (child, limit("10/min"))], &KeyRing::default());
+        let own = Delegation { keys: Arc::new(keys), ..own };
+        let order = |rate: Option<&str>| {
+            let made = own.order_with_rate(key_request(&["infer"]), rate.map(|rate| rate.parse().unwrap()));
+            made.ok().map(|(order, _, rate)| (order.rate, rate.unwrap().to_string()))
+        };
+        assert_eq!(order(None), Some((Some(1), "30/min".to_owned())));
+        assert_eq!([order(Some("0.5")).is_some(), order(Some("31/min")).is_some()], [true, false]);
+
+        let row = ApiKeyRow {
+            id: ApiKeyId([3; 8]),
+            name: "mes".to_owned(),
+            models: texts(&["*"]),
+            methods: texts(&["infer"]),
+            created: None,
+            expires: Some(NOW + HOUR),
+            rate: Some(1),
+            burst: None,
+            state: ApiKeyState::Live,
+        };
+        assert_eq!((own.may_revoke(&row), own.may_update(&row, limit("30/min"))), (Ok(()), Ok(())));
+        assert!(own.may_update(&row, limit("31/min")).is_err() && own.may_update(&row, None).is_err());
+        let faster = ApiKeyRow { id: ApiKeyId([4; 8]), ..row.clone() };
+        let lasting = ApiKeyRow { expires: None, ..row };
+        assert!([faster, lasting].iter().all(|row| own.may_update(row, limit("1/min")).is_err()));
     }
 
     #[test]

@@ -1,67 +1,66 @@
 //! The current API keys, and the verification of a presented key.
 
-use std::{collections::HashMap, num::NonZeroU32, sync::Arc};
+use std::{collections::HashMap, sync::Arc};
 
 use lineside_certs::WholeApiKey;
-use lineside_wire::ApiKey;
+use lineside_wire::{ApiKey, KeyLimit};
 
-use crate::admission::limit::{Limit, Limiter};
-
-/// A rate and a burst.
-type Quota = (NonZeroU32, Option<NonZeroU32>);
+use crate::admission::limit::Limiter;
 
 /// Every key of the cluster, by its id.
 #[derive(Default)]
 pub struct KeyRing {
-    by_id: HashMap<[u8; 8], Arc<ApiKey>>,
-    /// The limiters of keys that have their own limit. Keys with equal quotas share a limiter, with a bucket each.
-    own: HashMap<Quota, Arc<Limiter>>,
+    by_id: HashMap<[u8; 8], Entry>,
+    /// The limiters of keys that have their own limit. Keys with equal limits share a limiter, with a bucket each.
+    own: HashMap<KeyLimit, Arc<Limiter>>,
 }
 
-/// Returns the key's own quota, if it has one.
-fn quota_of(key: &ApiKey) -> Option<Quota> {
-    Some((NonZeroU32::new(key.rate?)?, key.burst.and_then(NonZeroU32::new)))
+struct Entry {
+    key: Arc<ApiKey>,
+    own: Option<(KeyLimit, Arc<Limiter>)>,
 }
 
 impl KeyRing {
-    /// Creates a ring with these keys. Limiters that `before` already has keep their state.
-    pub fn new(keys: Vec<ApiKey>, before: &Self) -> Self {
-        let mut own = HashMap::new();
-        for quota in keys.iter().filter_map(quota_of) {
-            own.entry(quota).or_insert_with(|| match before.own.get(&quota) {
-                Some(same) => Arc::clone(same),
-                None => Arc::new(Limiter::new(Limit::Client, quota.0, quota.1)),
+    /// Creates a ring with these keys and their limits. Limiters that `before` already has keep their state.
+    pub fn new(keys: impl IntoIterator<Item = (ApiKey, Option<KeyLimit>)>, before: &Self) -> Self {
+        let mut ring = Self::default();
+        for (key, limit) in keys {
+            let own = limit.map(|limit| {
+                let new =
+                    || before.own.get(&limit).cloned().unwrap_or_else(|| Limiter::for_key(limit).into());
+                (limit, Arc::clone(ring.own.entry(limit).or_insert_with(new)))
             });
+            ring.by_id.insert(*key.id, Entry { key: Arc::new(key), own });
         }
-        let by_id = keys.into_iter().map(|key| (*key.id, Arc::new(key))).collect();
-        Self { by_id, own }
+        ring
     }
 
     /// Returns the key that matches `text`, if it is valid at `now`, in seconds since 1970.
     pub fn find(&self, text: &[u8], now: u64) -> Option<Arc<ApiKey>> {
         let presented: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let known = self.by_id.get(&presented.id().0)?;
+        let known = &self.by_id.get(&presented.id().0)?.key;
         (presented.is(known) && !known.is_over(now)).then(|| Arc::clone(known))
     }
 
     /// The key with this id, if it is valid now.
     pub fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
-        self.by_id.get(&id).filter(|key| !key.is_over(now)).cloned()
+        self.by_id.get(&id).map(|entry| &entry.key).filter(|key| !key.is_over(now)).cloned()
     }
 
     /// Whether a previously verified key is still valid.
     pub fn has(&self, key: &ApiKey, now: u64) -> bool {
-        !key.is_over(now) && self.by_id.get(&*key.id).is_some_and(|known| known.hash == key.hash)
+        !key.is_over(now) && self.by_id.get(&*key.id).is_some_and(|known| known.key.hash == key.hash)
     }
 
-    /// Returns the key's own limiter, if it has one.
-    pub(crate) fn limit_of(&self, key: &ApiKey) -> Option<&Limiter> {
-        self.own.get(&quota_of(key)?).map(|limiter| &**limiter)
+    /// Returns the own limit of the key with this id, or `otherwise` if the ring lacks that key.
+    pub(crate) fn limit(&self, id: [u8; 8], otherwise: Option<KeyLimit>) -> Option<KeyLimit> {
+        self.by_id.get(&id).map_or(otherwise, |entry| entry.own.as_ref().map(|(limit, _)| *limit))
     }
 
-    /// Returns the limiter of the key with this id, if it has its own.
-    pub(crate) fn limit_of_id(&self, id: [u8; 8]) -> Option<&Limiter> {
-        self.limit_of(self.by_id.get(&id)?)
+    /// Returns the limiter of the key with this id, if it has its own. An open connection holds its key as it was, so
+    /// only the id leads to the current limit.
+    pub(crate) fn limiter(&self, id: [u8; 8]) -> Option<&Limiter> {
+        self.by_id.get(&id)?.own.as_ref().map(|(_, limiter)| &**limiter)
     }
 
     pub(crate) fn limiters(&self) -> impl Iterator<Item = &Limiter> {

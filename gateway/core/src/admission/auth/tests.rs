@@ -67,7 +67,7 @@ fn a_key_is_found_wherever_clients_put_it() {
 #[test]
 fn a_key_is_valid_until_its_end_and_only_whole() {
     let key = ApiKey { expires: Some(1_000), ..api_key(&["*"], &["infer"]) };
-    let ring = KeyRing::new(vec![key], &KeyRing::default());
+    let ring = KeyRing::new([(key, None)], &KeyRing::default());
     assert!(ring.find(TEXT.as_bytes(), 999).is_some());
     assert!(ring.find(TEXT.as_bytes(), 1_000).is_none(), "its time is over");
     for wrong in
@@ -97,17 +97,18 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
-    let key = ApiKey { rate: Some(1), burst: Some(2), ..api_key(&["*"], &["infer"]) };
-    let first = KeyRing::new(vec![key.clone()], &KeyRing::default());
-    let charged = |ring: &KeyRing, key: &ApiKey| {
-        ring.limit_of(key).expect("its own").charge(ClientKey::Key(*key.id), 2).is_ok()
+    let key = api_key(&["*"], &["infer"]);
+    let ring = |burst: Option<u32>, before: &KeyRing| {
+        KeyRing::new([(key.clone(), KeyLimit::of_whole(burst.and(Some(1)), burst))], before)
     };
-    assert!(charged(&first, &key));
-    let second = KeyRing::new(vec![key.clone()], &first);
-    assert!(!charged(&second, &key), "a new list gives nobody a new quota");
-    let more = ApiKey { burst: Some(3), ..key };
-    assert!(charged(&KeyRing::new(vec![more.clone()], &second), &more));
-    assert!(second.limit_of(&api_key(&["*"], &["infer"])).is_none());
+    let charged =
+        |ring: &KeyRing| ring.limiter(*key.id).expect("its own").charge(ClientKey::Key(*key.id), 2).is_ok();
+    let first = ring(Some(2), &KeyRing::default());
+    assert!(charged(&first));
+    let second = ring(Some(2), &first);
+    assert!(!charged(&second), "a new list gives nobody a new quota");
+    assert!(charged(&ring(Some(3), &second)));
+    assert!(ring(None, &second).limiter(*key.id).is_none());
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl RateLimits {
         let key_limiter = match &caller.who {
             Who::Key(key) => {
                 keys = self.keys.load();
-                keys.limit_of(key)
+                keys.limiter(*key.id)
             }
             Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
         };
@@ -112,5 +112,5 @@ impl RateLimits {
 /// Returns the limiter of the caller's API key, if that has its own rate.
 fn limiter_of<'a>(keys: &'a KeyRing, caller: &Caller) -> Option<&'a Limiter> {
     let Who::Key(key) = &caller.who else { return None };
-    keys.limit_of(key)
+    keys.limiter(*key.id)
 }

@@ -4,8 +4,8 @@ use lineside_certs::roles;
 use lineside_gateway_core::admission::auth::Permission;
 use lineside_wire::method;
 
-use super::{JSON, Method, MethodSpec, Param, needed, optional, params::MODEL, row};
-use crate::manage::ManageMethod;
+use super::{JSON, Method, MethodSpec, Param, handled_by, needed, optional, params::MODEL, row};
+use crate::{manage::ManageMethod, methods::handlers};
 
 const CREATE_KEY: &[Param] = &[
     needed("name", "Text", "The key's name, such as the machine or person that uses it."),
@@ -13,9 +13,15 @@ const CREATE_KEY: &[Param] = &[
     optional("methods", "Patterns", "Instead of role: the methods that it may call."),
     optional("models", "Patterns", "The models that it may use; default: the caller's."),
     optional("expires_in_s", "Count", "Its lifetime; default: a year, or as long as the caller may grant."),
-    optional("rate", "Count", "Its own limit of requests per second; default: the caller's."),
+    optional("rate", "Rate", "Its own rate limit; default: the caller's."),
     optional("burst", "Count", "The burst size, with rate."),
     optional("local_only", "Flag", "Keeps its requests from upstreams; default: as for the caller."),
+];
+
+const UPDATE_KEY: &[Param] = &[
+    needed("id", "Text", "The id of the key."),
+    optional("rate", "NewRate", "Its own rate limit, or null for the gateway's; default: unchanged."),
+    optional("burst", "NewBurst", "The burst size, or null for one second's worth; default: unchanged."),
 ];
 
 const ROLLBACK: &[Param] =
@@ -89,6 +95,17 @@ pub(super) const ROWS: &[MethodSpec] = &[
         "NewKey",
         "Creates an API key within the caller's own rights; only on a CA host.",
     ),
+    MethodSpec {
+        wires: JSON,
+        ..handled_by(
+            handlers::update_key,
+            "keys.update",
+            Some(Permission::Keys),
+            UPDATE_KEY,
+            "UpdatedKey",
+            "Changes the rate limit of an API key that the caller could create; only on a CA host.",
+        )
+    },
     of(
         ManageMethod::RevokeKey,
         "keys.revoke",

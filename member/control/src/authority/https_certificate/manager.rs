@@ -112,7 +112,7 @@ impl HttpsCertificateManager {
     /// revocations or model updates.
     fn adopt_keys(&self) {
         let identity = self.parts.credentials.identity();
-        self.parts.shared.auth.set_keys(identity.trust().keys().to_vec());
+        self.parts.shared.auth.set_trust(identity.trust());
         if identity.trust().judge(identity.holder()) == TrustDecision::Revoked {
             self.parts
                 .shared

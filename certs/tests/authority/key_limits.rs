@@ -1,0 +1,124 @@
+//! Updates of the rate limits of API keys, across CA hosts, restores and releases.
+
+use std::{collections::BTreeMap, fs, time::Duration};
+
+use lineside_certs::{ApiKeyId, ApiKeyOrder, Trust};
+use lineside_wire::{ApiKey, KeyLimit};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use super::test_ca::TestCa;
+
+fn limit(rate: &str) -> Option<KeyLimit> {
+    Some(KeyLimit::new(rate.parse().unwrap(), None))
+}
+
+fn create(ca: &TestCa, rate: &str) -> ApiKeyId {
+    let (models, methods) = (vec!["*".to_owned()], vec!["infer".to_owned()]);
+    let order =
+        ApiKeyOrder { name: "shop".to_owned(), models, methods, lifetime: None, rate: None, burst: None };
+    ca.authority.create_key_with_rate("anna", &order, rate.parse().ok(), ca.now).unwrap().id()
+}
+
+fn trust(ca: &TestCa) -> Trust {
+    Trust::own(&ca.authority.trust().unwrap()).unwrap()
+}
+
+fn limits(trust: &Trust) -> BTreeMap<ApiKeyId, Option<KeyLimit>> {
+    trust.keys().iter().map(|key| (ApiKeyId(*key.id), trust.key_limit(key))).collect()
+}
+
+#[test]
+fn an_update_changes_only_the_limit_and_is_audited() {
+    let ca = TestCa::new();
+    let id = create(&ca, "10");
+    let before = trust(&ca).keys()[0].clone();
+    ca.reopened().update_key("carl", id, limit("30/min"), ca.now).unwrap();
+    let line = ca.last_line();
+    let seen = ["event", "from", "reason"].map(|field| line[field].as_str().unwrap());
+    assert_eq!(seen, ["api_key_updated", "carl", "limit 10/s, burst 10 -> 30/min, burst 1"]);
+    assert_eq!(trust(&ca).keys(), [ApiKey { rate: Some(1), ..before }]);
+
+    // The limit outlasts a restart and further lists, in a file without a field that an earlier release would reject.
+    ca.reopened().rotation_start(ca.now).unwrap();
+    assert_eq!(limits(&Trust::own(&ca.reopened().trust().unwrap()).unwrap())[&id], limit("30/min"));
+    assert!(!fs::read_to_string(ca.file("registry.json")).unwrap().contains("revision"));
+}
+
+#[test]
+fn a_revoked_key_and_a_burst_that_overflows_are_rejected() {
+    let ca = TestCa::new();
+    let id = create(&ca, "10");
+    let huge = Some(KeyLimit::new("1/day".parse().unwrap(), 1_000_000.try_into().ok()));
+    assert!(ca.authority.update_key("anna", id, huge, ca.now).unwrap_err().to_string().contains("century"));
+    ca.authority.revoke_key(id, ca.now).unwrap();
+    assert!(ca.authority.update_key("anna", id, None, ca.now).unwrap_err().to_string().contains("revoked"));
+}
+
+#[test]
+fn an_earlier_release_finds_every_recent_limit_and_no_further_valid_key() {
+    let ca = TestCa::new();
+    let id = create(&ca, "0.5");
+    for rate in 2..=40 {
+        ca.authority.update_key("anna", id, limit(&rate.to_string()), ca.now).unwrap();
+    }
+    // The released type skips the revisions, as such a gateway does.
+    let listed = ca.list().keys;
+    assert_eq!(Vec::from_iter(listed.iter().map(|key| key.rate.unwrap())), Vec::from_iter((8..=40).rev()));
+    assert!(listed[1..].iter().all(|key| key.is_over(1) && key.methods.is_empty()));
+    assert_eq!(trust(&ca).keys(), &listed[..1]);
+}
+
+#[test]
+fn a_member_keeps_a_limit_that_a_restored_ca_lacks_and_returns_it() {
+    let ca = TestCa::new();
+    let id = create(&ca, "10");
+    let restored = ca.copy();
+    ca.authority.update_key("anna", id, limit("30/min"), ca.now).unwrap();
+    let member = trust(&ca);
+    (0..2).for_each(|_| _ = create(&restored, ""));
+    let stale = member.succeed(&restored.authority.trust().unwrap()).unwrap();
+    assert!(limits(&stale)[&id] == limit("30/min") && stale.lacks_revocations_of(&member));
+
+    restored.authority.merge_revocations(member.signed().unwrap(), ca.now).unwrap();
+    assert_eq!(limits(&trust(&restored))[&id], limit("30/min"));
+    assert!(!stale.succeed(&restored.authority.trust().unwrap()).unwrap().lacks_revocations());
+}
+
+#[test]
+fn hosts_and_restores_converge_on_the_last_update_unless_the_key_is_revoked() {
+    for seed in lineside_testing::seeds(6) {
+        let mut random = StdRng::seed_from_u64(seed);
+        let first = TestCa::new();
+        let ids = ["10", "0.5", ""].map(|rate| create(&first, rate));
+        let (mut expected, mut now) = (limits(&trust(&first)), first.now);
+        let mut hosts = vec![first.copy(), first];
+        for step in 1..20 {
+            now += Duration::from_secs(60);
+            let [at, other] = [0; 2].map(|_| random.random_range(0..hosts.len()));
+            let (host, id) = (&hosts[at].authority, ids[random.random_range(0..3)]);
+            match random.random_range(0..16) {
+                0 => {
+                    host.revoke_key(id, now).unwrap();
+                    expected.remove(&id);
+                }
+                // A backup that is restored at some later time is a host that has heard nothing since.
+                1 | 2 => hosts.push(hosts[at].copy()),
+                3..7 => drop(host.merge(&hosts[other].authority.trust().unwrap(), now).unwrap()),
+                _ => {
+                    let new = limit(&format!("{step}/min")).filter(|_| step % 5 != 0);
+                    let is_updated = host.update_key("anna", id, new, now).is_ok();
+                    assert!(is_updated || !expected.contains_key(&id), "seed {seed}");
+                    expected.entry(id).and_modify(|limit| *limit = new);
+                }
+            }
+        }
+        let exchange = || {
+            let pairs = hosts.iter().flat_map(|to| hosts.iter().map(move |from| (to, from)));
+            pairs
+                .filter(|(to, from)| to.authority.merge(&from.authority.trust().unwrap(), now).unwrap())
+                .count()
+        };
+        assert!((0..6).any(|_| exchange() == 0), "seed {seed}: the hosts keep publishing");
+        assert!(hosts.iter().all(|host| limits(&trust(host)) == expected), "seed {seed}");
+    }
+}
