@@ -1,9 +1,10 @@
-//! `lineside config check | show | push | history | undo | keepalived`.
+//! `lineside config check | show | push | set | unset | history | undo | keepalived`.
 
 pub(super) mod history;
 mod keepalived;
 pub(super) mod push;
 mod rolling;
+mod set;
 
 use std::path::PathBuf;
 
@@ -25,6 +26,10 @@ pub(crate) enum ConfigCommand {
     Show(ShowArgs),
     /// Push settings to members: validated on all first, with a rolling restart if needed
     Push(push::PushArgs),
+    /// Push single settings, such as gateway.rate_per_second=1 gateway.burst=5
+    Set(set::SetArgs),
+    /// Remove pushed settings, so that each member's own file or the default applies again
+    Unset(set::UnsetArgs),
     /// List the pushed revisions, with their times and authors
     History(history::HistoryArgs),
     /// Undo the last push with a new one; a second undo restores it
@@ -64,6 +69,8 @@ impl ConfigCommand {
             Self::Check(args) => check(args),
             Self::Show(args) => show(args),
             Self::Push(args) => args.run(),
+            Self::Set(args) => args.run(),
+            Self::Unset(args) => args.run(),
             Self::History(args) => args.run(),
             Self::Undo(args) => args.run(),
             Self::Keepalived(args) => args.run(),

@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use super::{
     draft,
-    merge::{REPLACES_ALL, entries, id_key, merge},
+    merge::{REPLACES_ALL, UNSETS, entries, id_key, merge, touched_keys},
     revisions::compact,
     tables::{REMOVE, SECTIONS},
 };
@@ -57,26 +57,28 @@ fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Resul
     let is_common = |revision: &&SettingsRevision| [&None, &last.header.to].contains(&&revision.header.to);
     let (common, others): (Vec<_>, Vec<_>) = before.iter().partition(is_common);
     let state = common.iter().fold(String::new(), |state, revision| merge(&state, &revision.text));
-    let (touched, mut previous) = (entries(&last.text), entries(&state));
-    let replaces_all = last.text.starts_with(REPLACES_ALL) || touched.keys().any(|key| !key.contains('.'));
-    // A push cannot unset a key, and a removal also hides a table of the member's own file.
-    if others.is_empty() && (replaces_all || touched.keys().any(|key| !previous.contains_key(key))) {
+    let (touched, mut previous) = (touched_keys(&last.text), entries(&state));
+    let replaces_all = last.text.starts_with(REPLACES_ALL) || touched.iter().any(|key| !key.contains('.'));
+    // Members of 0.6.0 cannot unset a key, and a removal also hides a table of the member's own file.
+    if others.is_empty() && (replaces_all || touched.iter().any(|key| !previous.contains_key(key))) {
         return Ok([REPLACES_ALL, &state].concat());
     }
-    let differs =
-        |revision: &&&SettingsRevision| entries(&revision.text).keys().any(|key| touched.contains_key(key));
-    let mut restored = BTreeMap::new();
-    for key in touched.keys().filter(|_| !replaces_all && others.iter().find(differs).is_none()) {
-        restored.extend(previous.remove(key).or_else(|| removal(key)).map(|value| (key.as_str(), value)));
-    }
-    match others.first() {
-        Some(other) if replaces_all || restored.len() < touched.len() => Err(format!(
+    let differs = |revision: &&&SettingsRevision| !touched_keys(&revision.text).is_disjoint(&touched);
+    if let Some(other) = others.iter().find(|other| replaces_all || differs(other)) {
+        return Err(format!(
             "revision {} was pushed only to {}, so members would need different settings",
             other.header.id,
             other.header.to.as_deref().unwrap_or_default()
-        )),
-        Some(_) | None => Ok(text_of(restored)),
+        ));
     }
+    let (mut unset, mut restored) = (String::new(), BTreeMap::new());
+    for key in &touched {
+        match previous.remove(key).or_else(|| removal(key)) {
+            Some(value) => drop(restored.insert(key.as_str(), value)),
+            None => unset.extend([UNSETS, key, "\n"]),
+        }
+    }
+    Ok(unset + &text_of(restored))
 }
 
 fn is_array(section: &str) -> bool {
@@ -132,10 +134,11 @@ mod tests {
             let (mut all, mut state) = (Vec::new(), String::new());
             for counter in 1..8 {
                 let [key, value] = [0; 2].map(|_| random.random_range(0..3));
-                let text = match random.random_range(0..7) {
+                let text = match random.random_range(0..9) {
                     0 => format!("{REPLACES_ALL}[gateway]\nk{key} = {value}"),
                     1 => format!("[[stations]]\nname = \"s{key}\"\nremove = true"),
                     2 | 3 => format!("[[stations]]\nname = \"s{key}\"\nmodel = \"m{value}\""),
+                    4 | 5 => format!("{UNSETS}gateway.k{key}\n{UNSETS}log.k{value}\n"),
                     _ => format!("[gateway]\nk{key} = {value}\n[log]\nk{value} = {key}"),
                 };
                 let last = revision(counter, None, &text);
@@ -153,7 +156,11 @@ mod tests {
         let before = [revision(1, Some("line=4"), "[gateway]\nburst = 4")];
         let added = revision(2, None, "[[stations]]\nname = \"a\"\nmodel = \"m\"");
         assert_eq!(undo(&added, &before).unwrap(), "[[stations]]\nname = \"a\"\nremove = true\n");
-        for text in ["[gateway]\nburst = 9", "[log]\nlevel = \"warn\"", REPLACES_ALL] {
+        assert_eq!(
+            undo(&revision(2, None, "log.level = 'warn'"), &before),
+            Ok(format!("{UNSETS}log.level\n"))
+        );
+        for text in ["[gateway]\nburst = 9", &format!("{UNSETS}gateway.burst\n"), REPLACES_ALL] {
             assert!(undo(&revision(2, None, text), &before).unwrap_err().contains("only to line=4"));
         }
     }

@@ -8,6 +8,7 @@
 
 mod brokers;
 mod compat;
+pub mod edit;
 mod error;
 mod files;
 pub mod history;

@@ -551,7 +551,7 @@ impl Loader {
 }
 
 /// Suggests the intended key: the same name in another section, or else the closest by edit distance.
-fn suggest(path: &str) -> Option<&'static Key> {
+pub(crate) fn suggest(path: &str) -> Option<&'static Key> {
     let (section, name) = path.split_once('.').unwrap_or(("", path));
     // Other gateways' names for the rate limit would be closest to `x_ratelimit`, which limits nothing.
     let name = if ["rate", "rate_limit", "ratelimit", "rate-limit", "rps"].contains(&name) {

@@ -3,7 +3,7 @@
 //! Keys replace keys, and the tables of an array replace whole tables of the same name. So a pushed upstream never
 //! inherits a key file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
 
@@ -11,6 +11,20 @@ use super::tables::{REMOVE, SECTIONS};
 
 /// First line of a push that replaces everything pushed before. Any other push keeps the keys that it does not name.
 pub const REPLACES_ALL: &str = "# In the place of all that was pushed before.\n";
+
+/// The start of each of a push's first lines that removes a key from the pushed settings. Releases up to 0.6.0 take it
+/// for a comment.
+pub(crate) const UNSETS: &str = "# Removed from the pushed settings: ";
+
+/// Lists the keys that a push removes, such as `gateway.burst`.
+pub fn unset_keys(push: &str) -> Vec<&str> {
+    push.lines().map_while(|line| line.strip_prefix(UNSETS)).collect()
+}
+
+/// Lists what a push sets or removes, in the units of [`entries`].
+pub fn touched_keys(push: &str) -> BTreeSet<String> {
+    entries(push).into_keys().chain(unset_keys(push).into_iter().map(str::to_owned)).collect()
+}
 
 /// Returns the marker line of pushed settings whose tables are merged with those of the member's own file. Without it,
 /// they hide all of those tables, which is what `[[brokers]]` means in files of earlier releases.
@@ -29,7 +43,19 @@ pub fn merge(before: &str, push: &str) -> String {
     let Ok(new) = push.parse::<Table>() else { return push.to_owned() };
     let before = if push.starts_with(REPLACES_ALL) { "" } else { before };
     let mut all = before.parse::<Table>().unwrap_or_default();
-    if all.is_empty() && !new.keys().any(|section| SECTIONS.iter().any(|(name, _)| name == section)) {
+    let unset = unset_keys(push);
+    for (section, key) in unset.iter().filter_map(|key| key.split_once('.')) {
+        if let Some(Value::Table(keys)) = all.get_mut(section) {
+            keys.remove(key);
+            if keys.is_empty() {
+                all.remove(section);
+            }
+        }
+    }
+    if all.is_empty()
+        && unset.is_empty()
+        && !new.keys().any(|section| SECTIONS.iter().any(|(name, _)| name == section))
+    {
         // Nothing to merge, so the administrator's comments can stay.
         return push.to_owned();
     }

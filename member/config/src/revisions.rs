@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lineside_wire::{NodeId, RevisionId, SettingsRevision};
 use serde::{Deserialize, Serialize};
 
-use super::merge::{REPLACES_ALL, entries, merge};
+use super::merge::{REPLACES_ALL, entries, merge, touched_keys, unset_keys};
 
 /// The most revisions in a log. Pushes are rejected beyond half of it, so that both sides of a partition can always
 /// merge.
@@ -220,16 +220,18 @@ impl RevisionLog {
 pub fn requires_keys(revision: &SettingsRevision) -> Option<bool> {
     let keys = entries(&revision.text).remove("gateway.keys");
     let is_required = keys.map(|keys| keys.as_str() == Some("required"));
-    is_required.or_else(|| revision.text.starts_with(REPLACES_ALL).then_some(false))
+    let removes =
+        revision.text.starts_with(REPLACES_ALL) || unset_keys(&revision.text).contains(&"gateway.keys");
+    is_required.or(removes.then_some(false))
 }
 
-/// Drops each revision whose entries are all set again later, for all members or by the same selector.
+/// Drops each revision whose entries are all set or removed again later, for all members or by the same selector.
 pub(crate) fn compact(revisions: BTreeMap<RevisionId, SettingsRevision>) -> Vec<SettingsRevision> {
     let mut covered = BTreeSet::<(Option<String>, String)>::new();
     let mut kept = Vec::new();
     for revision in revisions.into_values().rev() {
         let to = &revision.header.to;
-        let mut keys: Vec<_> = entries(&revision.text).into_keys().collect();
+        let mut keys = touched_keys(&revision.text);
         keys.extend(revision.text.starts_with(REPLACES_ALL).then(|| EVERYTHING.to_owned()));
         let is_covered =
             |key: &str| [None, to.clone()].into_iter().any(|to| covered.contains(&(to, key.to_owned())));
@@ -258,7 +260,10 @@ pub fn bytes(revisions: &[SettingsRevision]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+
     use super::*;
+    use crate::merge::UNSETS;
 
     const ALL: Option<&str> = None;
 
@@ -323,6 +328,29 @@ mod tests {
     }
 
     #[test]
+    fn sets_and_unsets_in_any_order_of_arrival_leave_the_last_value_of_each_key() {
+        for seed in lineside_testing::seeds(200) {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (mut revisions, mut expected) = (Vec::new(), BTreeMap::new());
+            for counter in 1..10 {
+                let to = [ALL, Some("line=4"), Some("line=5")][random.random_range(0..3)];
+                let (key, is_set) = (format!("s.k{}", random.random_range(0..3)), random.random());
+                let text = if is_set { format!("{key} = {counter}") } else { format!("{UNSETS}{key}\n") };
+                revisions.push(revision(counter, to, &text));
+                if to != Some("line=5") {
+                    expected.insert(key.clone(), is_set.then(|| format!("{key}={counter}")));
+                }
+            }
+            revisions.shuffle(&mut random);
+            let mut member = TestMember::default();
+            revisions.iter().for_each(|revision| drop(member.receive(revision)));
+            let expected = Vec::from_iter(expected.into_values().flatten()).join(" ");
+            assert_eq!(member.settings(), expected, "seed {seed}");
+            assert!(member.log.drift(&member.text, &labels()).is_empty(), "seed {seed}");
+        }
+    }
+
+    #[test]
     fn a_rolled_back_revision_is_reported_until_it_is_superseded_and_never_retried() {
         let mut member = TestMember::default();
         let bad = revision(1, ALL, "s.a = 1");
@@ -342,6 +370,7 @@ mod tests {
         assert!(member.settings() == "s.b=2" && member.log.misses_required_keys(&labels()));
         member.receive(&revision(3, ALL, "gateway.keys = 'optional'"));
         assert!(!member.log.misses_required_keys(&labels()));
+        assert_eq!(requires_keys(&revision(4, ALL, &format!("{UNSETS}gateway.keys\n"))), Some(false));
     }
 
     #[test]

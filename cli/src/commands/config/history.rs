@@ -16,7 +16,11 @@ use crate::{
         drain::Operator,
         passphrase::PassphraseArgs,
     },
-    config::{REPLACES_ALL, draft, history, merge::entries, station_history},
+    config::{
+        REPLACES_ALL, draft, history,
+        merge::{entries, touched_keys, unset_keys},
+        station_history,
+    },
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress, Table},
 };
@@ -116,11 +120,11 @@ async fn undo(
     let planned = push(client, rows, to, &text, true, &mut progress).await?;
     // Replacing all settings would also drop those that an earlier release pushed without a revision.
     if text.starts_with(REPLACES_ALL) && !last.text.starts_with(REPLACES_ALL) {
-        let touched = entries(&last.text);
+        let touched = touched_keys(&last.text);
         let is_within = |outer: &str, key: &str| {
             key.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         };
-        let is_touched = |key: &str| touched.keys().any(|own| is_within(own, key) || is_within(key, own));
+        let is_touched = |key: &str| touched.iter().any(|own| is_within(own, key) || is_within(key, own));
         if let Some((member, key)) =
             planned.iter().flat_map(MemberChanges::changes).find(|(_, key)| !is_touched(key))
         {
@@ -176,7 +180,7 @@ fn describe_changes(last: &SettingsRevision, all: &[SettingsRevision]) -> Vec<St
         ))
     };
     let replaced = last.text.starts_with(REPLACES_ALL).then(|| "the replacement of all settings".to_owned());
-    replaced.into_iter().chain(entries(&last.text).into_keys().filter_map(describe_key)).collect()
+    replaced.into_iter().chain(touched_keys(&last.text).into_iter().filter_map(describe_key)).collect()
 }
 
 /// Fetches the revisions from every live member, since one that joined late lacks those that were superseded earlier.
@@ -235,6 +239,7 @@ impl<'a> Row<'a> {
             keys: entries(&revision.text)
                 .iter()
                 .map(|(key, value)| format!("{key}{}", removed(value)))
+                .chain(unset_keys(&revision.text).iter().map(|key| format!("{key} (unset)")))
                 .collect(),
         }
     }

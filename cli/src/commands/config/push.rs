@@ -24,7 +24,7 @@ use crate::{
         passphrase::PassphraseArgs,
         redundancy, stations,
     },
-    config::{BrokerChange, REPLACES_ALL, Settings},
+    config::{BrokerChange, REPLACES_ALL, Settings, merge::unset_keys},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -46,12 +46,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct PushArgs {
     /// The settings file. Its keys override each member's local file, and other keys are unchanged
     file: PathBuf,
-    /// Only members with this label, such as line=4 [default: all]
-    #[arg(long, value_name = "LABEL")]
-    to: Option<String>,
     /// Replace all earlier pushes: keys that are not in the file revert to each member's local file
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    options: PushOptions,
+}
+
+/// The flags of every command that pushes settings.
+#[derive(Debug, Args)]
+pub(super) struct PushOptions {
+    /// Only members with this label, such as line=4 [default: all]
+    #[arg(long, value_name = "LABEL")]
+    to: Option<String>,
     /// Show what would change, without changing it
     #[arg(long)]
     check: bool,
@@ -98,9 +105,8 @@ fn replaces_all_brokers(SettingsResult { later, .. }: &SettingsResult) -> bool {
 }
 
 impl PushArgs {
-    /// Validates the settings on all members, then applies them with a rolling restart.
     pub(super) fn run(self) -> Outcome {
-        let Self { file, to, replace, check, passphrase, connect, format } = self;
+        let Self { file, replace, options } = self;
         let unreadable = |error: String| {
             let what = format!("cannot read {}", file.display());
             Failure::new(Exit::Config, what, error, "name an existing, readable text file")
@@ -110,18 +116,26 @@ impl PushArgs {
         loaded.check_pushable()?;
         let text = lineside_disk::text::read(bytes).map_err(|error| unreadable(error.to_string()))?;
         let text = if replace { [REPLACES_ALL, &text].concat() } else { text };
+        options.push(&text, Some(&loaded))
+    }
+}
+
+impl PushOptions {
+    /// Validates `text` on all members, then applies it with a rolling restart. `loaded` are the settings that it has.
+    pub(super) fn push(self, text: &str, loaded: Option<&Settings>) -> Outcome {
+        let Self { to, check, passphrase, connect, format } = self;
         let settings = connect.settings().clone();
         let options = connect.ready()?;
         runtime()?.block_on(async {
             let (operator, rows) = Operator::connect_as_admin(options, passphrase).await?;
             let mut progress = Progress::start(format.output == Format::Json);
-            let pushed = push(operator.client(), &rows, to.as_deref(), &text, check, &mut progress).await;
+            let pushed = push(operator.client(), &rows, to.as_deref(), text, check, &mut progress).await;
             operator.close().await;
             drop(progress);
             let pushed = pushed?;
             format.output.write(describe(&pushed, check), &pushed)?;
-            if let Ok(in_force) = settings.load(Vec::new()) {
-                super::note_burst(&loaded, in_force.config.gateway.burst);
+            if let Some((loaded, in_force)) = loaded.zip(settings.load(Vec::new()).ok()) {
+                super::note_burst(loaded, in_force.config.gateway.burst);
             }
             Ok(Exit::Ok)
         })
@@ -148,6 +162,7 @@ pub(in crate::commands) async fn push(
             "`lineside members` lists the members",
         ));
     }
+    check_unset(rows, text)?;
     let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
     let push =
         SettingsPush::new(client, rows, &members, to, text, user.as_deref().unwrap_or("an administrator"))
@@ -203,6 +218,23 @@ pub(in crate::commands) async fn push(
         Box::pin(warn_of_addresses(client, text)).await;
     }
     Ok(pushed)
+}
+
+/// Rejects a push that unsets keys while a member would ignore that. Every member counts, since all relay revisions.
+fn check_unset(rows: &[MemberRow], text: &str) -> Result<(), Failure> {
+    let is_earlier = |row: &&MemberRow| {
+        row.state != Standing::Revoked.as_str()
+            && row.member.as_ref().is_some_and(|it| it.runs_up_to([0, 6, 0]))
+    };
+    let Some(row) = rows.iter().find(is_earlier).filter(|_| !unset_keys(text).is_empty()) else {
+        return Ok(());
+    };
+    Err(Failure::new(
+        Exit::Failure,
+        "nothing was changed",
+        format!("{} runs an earlier release, which cannot unset a setting", label(rows, row)),
+        "upgrade it, or set the value that you want: `lineside config show --default` lists the defaults",
+    ))
 }
 
 /// Parses the pushed text on its own. Returns `None` if it is not valid by itself.
@@ -297,7 +329,7 @@ async fn restart_all(
         Exit::Degraded,
         format!("{name} was not healthy with the new settings, and has rolled back"),
         why,
-        "members that were healthy keep the new ones, the others have the old ones; fix the file and push it \
+        "members that were healthy keep the new ones, the others have the old ones; fix the settings and push them \
          again",
     ))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use lineside_certs::InvalidRevision;
-use lineside_member_config::{NamedFile, Origin, merge::entries};
+use lineside_member_config::{NamedFile, Origin, merge::touched_keys};
 use lineside_wire::{Diagnostic, RevisionId, SettingsRevision, Severity};
 
 /// The subject of these diagnostics.
@@ -16,7 +16,7 @@ const KEYS_MAX: usize = 6;
 const REASON_CHARS_MAX: usize = 300;
 
 pub(super) fn rolled_back(revision: &SettingsRevision) -> Diagnostic {
-    let keys = list(&entries(&revision.text).into_keys().collect());
+    let keys = list(&touched_keys(&revision.text));
     problem(format!(
         "rolled back settings revision {} ({keys}) and does not retry it: correct these keys and run `lineside config push` again",
         revision.header.id

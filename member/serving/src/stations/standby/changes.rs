@@ -191,8 +191,7 @@ fn is_revoked(row: &MemberRow) -> bool {
 /// Whether a member's release is too old to support `standby`. A reachable member also reports that itself, when it
 /// checks a push.
 fn predates_standby(member: &MemberState) -> bool {
-    let numbers: Result<Vec<u32>, _> = member.software.split('.').map(str::parse).collect();
-    member.software != env!("CARGO_PKG_VERSION") && numbers.is_ok_and(|numbers| numbers <= vec![0, 4, 0])
+    member.runs_up_to([0, 4, 0])
 }
 
 fn needs_both(station: &StationConfig) -> bool {
