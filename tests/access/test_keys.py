@@ -27,6 +27,7 @@ def test_a_key_is_created_listed_and_revoked_at_the_ca_host(cluster, press, gate
     cluster.wait_until(camera.at(gate).is_known)
     listed = next(key for key in operator.call("keys.list")["keys"] if key["id"] == made["id"])
     assert [listed.pop(field) for field in ["role", "revocable", "why_not_revocable"]] == ["client", True, None]
+    assert [listed.pop(field) for field in ["updatable", "why_not_updatable"]] == [True, None]
     assert listed in press.command("keys", "list")
     assert listed["expires"] == made["expires"] == operator.call("auth.whoami")["expires"]
     operator.call("keys.revoke", id=made["id"])

@@ -3,7 +3,8 @@
 import subprocess
 
 from harness import Cluster, Member, certificate, copy_models
-from monitoring import Prometheus, diagnostics, wait_for
+from harness.prometheus import Prometheus
+from monitoring import diagnostics, wait_for
 
 
 def test_a_key_shows_until_it_is_revoked_and_a_drain_is_not_critical(tmp_path):

@@ -398,7 +398,7 @@ a slow upload, and a request in chunks."
         live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
         if |rate| *rate == 0.0 || RATE_RANGE.contains(rate);
     "Requests per second per client, identified by key or else by address. Further ones get 429. See
-docs/operations/overload.md#rate-limits."
+docs/operations/rate-limits.md."
     gateway.burst: live "a whole number from 1 to 1000000", if |burst| (1..=1_000_000).contains(burst);
     "Requests that a client may send at once, before its rate applies."
     gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B is unlimited" as InBytes,
@@ -409,7 +409,7 @@ docs/operations/overload.md#rate-limits."
         if |rate| *rate == 0.0 || RATE_RANGE.contains(rate);
     "Inferences per second per model, for all clients of this gateway together."
     gateway.cluster_limits: live "true or false";
-    "Count rate limits together with the other gateways. See docs/operations/cluster-limits.md."
+    "Count rate limits together with the other gateways. See docs/operations/rate-limits.md#count-across-gateways."
     gateway.x_ratelimit: live "true or false";
     "Also send `X-RateLimit-Limit`, `-Remaining` and `-Reset`."
     gateway.shared_memory: live "true or false";

@@ -33,9 +33,12 @@ pub(crate) const POINT: [u8; 65] = [
     0xb2, 0x0c, 0x2d, 0x7e, 0x9f, 0x51, 0x77, 0xa3, 0xc2, 0x94, 0xd4, 0x46, 0x22, 0x99,
 ];
 
-/// A line that somebody pasted.
+/// A line that somebody pasted: a join token, or the rate of an API key.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
+    if let Ok(rate) = text.parse::<lineside_wire::Rate>() {
+        assert_eq!(rate.to_string().parse(), Ok(rate), "a rate is printed as it is read");
+    }
     match text.parse::<Token>() {
         Ok(token) => {
             assert!(!token.addresses().is_empty(), "a token without addresses");
