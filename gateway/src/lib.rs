@@ -29,8 +29,8 @@ pub use lineside_gateway_core::{
         limit::EXCHANGE_INTERVAL,
     },
     cluster::{
-        Administration, Change, Check, Cluster, GatewayLoad, InferenceBackend, Invitation, JobBackend,
-        LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions,
+        Administration, Change, Check, Cluster, GatewayLoad, GatewayReport, InferenceBackend, Invitation,
+        JobBackend, LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions,
         PushedModel, Sessions, Telemetry, TrustReport, management,
     },
     config::{

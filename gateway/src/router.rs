@@ -26,7 +26,7 @@ use lineside_gateway_core::{
     inference::IgnoredFields,
     request_context::{RequestContext, RequestState},
     routing::register_upstreams,
-    telemetry::{metrics, trace::RequestSpan},
+    telemetry::{metrics, recent::ClientIds, trace::RequestSpan},
     transport::{
         body::{self, InBody, OutBody},
         compression, explain,
@@ -59,6 +59,9 @@ struct Exchange<'a> {
     state: RequestState,
     /// Set at authentication, even if the key is rejected. `None` on routes that bypass admission.
     caller: Option<Caller>,
+    ids: ClientIds,
+    /// Whether the router counts the request for its API key.
+    counts_for_key: bool,
     route: &'static str,
     /// Whether the route can run a model, which makes the request eligible for the list of recent requests.
     may_infer: bool,
@@ -142,11 +145,12 @@ async fn exchange(
 
 impl<'a> Exchange<'a> {
     fn new(shard: &'a Arc<Shard>, source: Source<'a>, head: &Parts, body: &InBody) -> Self {
+        let (id, replaced_id) = headers::request_ids(&head.headers);
         Self {
             shard,
             source,
             state: RequestState {
-                id: headers::request_id(&head.headers),
+                id,
                 arrived: Instant::now(),
                 model: OnceLock::new(),
                 left: Allowances::default(),
@@ -156,6 +160,9 @@ impl<'a> Exchange<'a> {
                 ignored: IgnoredFields::default(),
             },
             caller: None,
+            ids: ClientIds::new(replaced_id),
+            // A job was counted when it was submitted.
+            counts_for_key: matches!(source, Source::Connection(_)),
             route: NO_ROUTE,
             may_infer: false,
             span: None,
@@ -176,7 +183,7 @@ impl<'a> Exchange<'a> {
         origin: &Origin,
     ) -> Result<HttpResponse, Rejection> {
         let shard = self.shard;
-        let Gateway { cluster, shared, .. } = &***shard;
+        let shared = &shard.shared;
         if let Source::Connection(guard) = self.source {
             if let Some(page) = head.headers.first(&header::ORIGIN) {
                 self.allowed_origin = cors::allowed_origin(page, &shared.config().allowed_origins);
@@ -197,12 +204,14 @@ impl<'a> Exchange<'a> {
                 self.state.model = OnceLock::from(shown_name(model));
             }
             let mut traceparent = headers::traceparent(&head.headers);
+            self.ids.set_trace(traceparent.as_deref());
             self.span = shared.tracer.trace_request(&mut traceparent);
             if self.span.is_some() {
                 headers::set_traceparent(&mut head.headers, traceparent);
             }
         }
         if operation.is_free {
+            self.counts_for_key = false;
             if operation.endpoint == Endpoint::Ready
                 && ProbeQuery::of(head.uri.query()).is_for_virtual_ip
                 && let Some(stations) = shard.services.stations()
@@ -216,34 +225,12 @@ impl<'a> Exchange<'a> {
             origin::check(head, &config.allowed_origins)
                 .map_err(|cause| cause.report(head, shared.now_ms()))?;
         }
-        let (caller, job_timeout) = match self.source {
-            Source::Job { caller, timeout } => (caller.clone().with_headers(&head.headers), Some(timeout)),
-            Source::Connection(_) if operation.is_public => {
-                (shared.auth.anybody(origin, &head.headers), None)
-            }
-            Source::Connection(_) => {
-                let unknown = |_: &Rejection| self.caller = Some(shared.auth.anybody(origin, &head.headers));
-                (shared.auth.caller(origin, &head.headers).inspect_err(unknown)?, None)
-            }
+        let (caller, is_model_paid) =
+            admit(shard, self.source, origin, head, &route, &mut self.caller, &mut self.state.left)?;
+        let job_timeout = match self.source {
+            Source::Job { timeout, .. } => Some(timeout),
+            Source::Connection(_) => None,
         };
-        let caller = &*self.caller.insert(match head.uri.query() {
-            Some(query) => caller.local_only(mark::in_query(query)),
-            None => caller,
-        });
-        let permitted = match operation.permission.filter(|_| !operation.checks_itself) {
-            Some(permission) => shared.auth.may(caller, permission, route.model()),
-            None => Ok(()),
-        };
-        // Only authorised inferences count against a model's rate limit.
-        let model =
-            route.model().filter(|_| operation.permission == Some(Permission::Infer) && permitted.is_ok());
-        let is_model_paid = model.is_some();
-        if operation.is_charged() {
-            shared.charge(&**cluster, caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
-        } else {
-            shared.limits.report(caller, &mut self.state.left);
-        }
-        permitted?;
         if let Some(query) = head.uri.query().filter(|_| operation.runs_model()) {
             self.state.ignored = fields::read_query(&mut route, query)?;
         }
@@ -262,7 +249,11 @@ impl<'a> Exchange<'a> {
         drop(config);
         let response = match jobs::later(&ctx, shard.services.jobs(), operation) {
             Some(later) => later.submit(&mut ctx, route.target.as_ref()).await?,
-            None => handle(shard, ctx, route).await?,
+            None => {
+                // JSON-RPC counts each of its calls.
+                self.counts_for_key &= !matches!(operation.endpoint, Endpoint::Rpc);
+                handle(shard, ctx, route, &mut self.ids.body).await?
+            }
         };
         Ok(match accepts {
             Some(accepts) => compression::pack(response, accepts, &shared.bodies),
@@ -334,17 +325,59 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// Calls the route's handler. All return boxed futures except `infer::answer`, where an allocation matters (see
-/// ARCHITECTURE.md).
+/// Authenticates a request, charges it to the rate limits, and checks its permission. Returns its caller, and whether
+/// the model in its path has been charged. `known` gets the caller and `left` its quotas, even if it is rejected.
+#[inline]
+fn admit<'c>(
+    Gateway { cluster, shared, .. }: &Gateway,
+    source: Source<'_>,
+    origin: &Origin,
+    head: &Parts,
+    route: &Route<'_>,
+    known: &'c mut Option<Caller>,
+    left: &mut Allowances,
+) -> Result<(&'c Caller, bool), Rejection> {
+    let operation = route.operation;
+    let caller = match source {
+        Source::Job { caller, .. } => caller.clone().with_headers(&head.headers),
+        Source::Connection(_) if operation.is_public => shared.auth.anybody(origin, &head.headers),
+        Source::Connection(_) => {
+            let unknown = |_: &Rejection| *known = Some(shared.auth.anybody(origin, &head.headers));
+            shared.auth.caller(origin, &head.headers).inspect_err(unknown)?
+        }
+    };
+    let caller = &*known.insert(match head.uri.query() {
+        Some(query) => caller.local_only(mark::in_query(query)),
+        None => caller,
+    });
+    let permitted = match operation.permission.filter(|_| !operation.checks_itself) {
+        Some(permission) => shared.auth.may(caller, permission, route.model()),
+        None => Ok(()),
+    };
+    // Only authorised inferences count against a model's rate limit.
+    let model =
+        route.model().filter(|_| operation.permission == Some(Permission::Infer) && permitted.is_ok());
+    if operation.is_charged() {
+        shared.charge(&**cluster, caller, Cost { model, ..Cost::ONE }, left)?;
+    } else {
+        shared.limits.report(caller, left);
+    }
+    permitted?;
+    Ok((caller, model.is_some()))
+}
+
+/// Calls the route's handler. All return boxed futures except `infer::answer_with_id`, where an allocation matters (see
+/// ARCHITECTURE.md). `body_id` gets the `id` of an inference's body.
 async fn handle(
     shard: &Arc<Shard>,
     mut ctx: RequestContext<'_>,
     Route { operation, target }: Route<'_>,
+    body_id: &mut Option<String>,
 ) -> Result<HttpResponse, Rejection> {
     let names_model = target.is_some();
     let target = &target.unwrap_or_default();
     match operation.endpoint {
-        Endpoint::Infer => infer::answer(ctx, target).await,
+        Endpoint::Infer => infer::answer_with_id(ctx, target, body_id).await,
         Endpoint::Rpc => methods::answer(shard, &mut ctx).await,
         Endpoint::RpcSocket => socket::upgrade(shard, &mut ctx),
         Endpoint::ServerMetadata => Ok(rest::server()),
@@ -354,8 +387,8 @@ async fn handle(
         Endpoint::ModelConfig => rest::model_config(&ctx, target).await,
         Endpoint::Statistics => rest::statistics(&ctx, names_model.then_some(target)).await,
         Endpoint::Predict => predict::answer(&mut ctx, target).await,
-        Endpoint::Generate => infer::generate(&mut ctx, target, false).await,
-        Endpoint::GenerateStream => infer::generate(&mut ctx, target, true).await,
+        Endpoint::Generate => infer::generate_with_id(&mut ctx, target, false, body_id).await,
+        Endpoint::GenerateStream => infer::generate_with_id(&mut ctx, target, true, body_id).await,
         Endpoint::RepositoryIndex => rest::repository_index(&mut ctx).await,
         Endpoint::RepositoryLoad => rest::repository_change(&mut ctx, Change::Load, &target.model).await,
         Endpoint::RepositoryUnload => {
@@ -417,6 +450,7 @@ fn serve_exempt(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderV
                 crate::upstream_report::UpstreamReport::of(&shard.shared.routing, &*shard.cluster),
             );
             metrics::register_links(&mut others, &shard.cluster.links(), &members.members);
+            shard.shared.register_key_requests(&mut others);
             metrics::register_bodies(&mut others, shard.shared.bodies.taken());
             let lost_lines = ConstCounter::new(shard.shared.access_log.lost_lines());
             others.register(

@@ -50,7 +50,9 @@ def test_one_list_names_the_failed_node_and_the_limited_key_after_a_flood(pair):
         press.post(f"/v2/models/none-{number}/generate", BODY)
 
     lines = [set(line.split()) for line in weld.run("requests").stdout.splitlines()]
-    assert any({"retried", "weld:STALLED,press:OK"} <= line for line in lines), lines
+    assert any({"slow,retried", "weld:STALLED,press:OK"} <= line for line in lines), lines
+    for kind in ("slow", "retried"):
+        assert "order-7" in {one["id"] for one in press.command("requests", "--kind", kind)}
     assert any({"printer", "add", "429:RATE_LIMITED:client"} <= line for line in lines), lines
     assert "weld: STALLED after" in press.run("requests", "order-7").stdout
     assert {one["status"] for one in press.command("requests", "--client", "printer", "--kind", "rejected")} == {429}
@@ -110,3 +112,38 @@ def test_a_full_gateway_still_passes_its_own_machines_health_check(tmp_path):
             return [request(press.http, "GET", path).status for path in ("/v2", "/readyz", "/v2")] == [503, 200, 503]
 
         press.wait_until(is_full)
+
+
+def test_a_request_is_found_by_every_id_that_its_client_gave_it(pair):
+    press, trace, long = pair["press"], "4bf92f3577b34da6a3ce929d0e0e4736", "x" * 300
+    headers = {"X-Request-Id": "order <8>", "traceparent": f"00-{trace}-00f067aa0ba902b7-01"}
+    # Rejected requests, since successful ones are sampled.
+    press.post(PATH, {"id": "body-1"}, headers)
+    press.post("/v2/models/add/infer", {"id": "body-2", "inputs": 7}, {"X-Request-Id": long})
+    params = {"model": "none", "id": "body-3", "inputs": [{"name": "a", "datatype": "FP32", "shape": [1], "data": [1]}]}
+    press.post("/rpc", {"jsonrpc": "2.0", "id": 'call "4"', "method": "infer", "params": params})
+    for ids in (["order <8>", trace, "body-1"], [long, "body-2"], ['call "4"', "body-3"]):
+        found = [[one["id"] for one in press.command("requests", name)] for name in ids]
+        assert len(found[0]) == 1 and found == [found[0]] * len(ids), ids
+
+
+def test_each_request_and_batch_entry_counts_once_for_its_key(pair):
+    press = pair["press"]
+    created = press.command("keys", "create", "--name", "counted", "--model", "add")
+
+    def counts() -> dict[str, int]:
+        start = f'lineside_key_requests_total{{key="{created["id"]}",result="'
+        lines = request(press.http, "GET", "/metrics").body.decode().splitlines()
+        rows = [line.removeprefix(start).split('"} ') for line in lines if line.startswith(start)]
+        return {result: int(count) for result, count in rows}
+
+    press.wait_until(counts)
+    assert counts() == {"ok": 0, "limited": 0, "denied": 0, "rejected": 0, "failed": 0}
+    key = {"X-Api-Key": created["key"]}
+    assert [press.post(PATH, body, key).status for body in (BODY, {})] == [200, 400]
+    assert press.post("/v2/models/other/generate", BODY, key).status == 403
+    press.post("/rpc", [{"jsonrpc": "2.0", "id": 1, "method": name} for name in ("models.list", "nothing")] + [7], key)
+    user(press, "changes-the-trust-list")
+    assert counts() == {"ok": 2, "limited": 0, "denied": 1, "rejected": 3, "failed": 0}
+    assert press.run("keys", "revoke", created["id"]).returncode == 0
+    press.wait_until(lambda: not counts())

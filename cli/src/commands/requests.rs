@@ -16,6 +16,9 @@ use crate::{
     output::{self, FormatArgs, Table, ago, time_us, utc},
 };
 
+/// The least that a gateway keeps of a long id: 256 bytes, less a part of a character.
+const TRUNCATED_BYTES_MIN: usize = 253;
+
 /// `lineside requests`.
 #[derive(Debug, Args)]
 #[command(after_help = "Exits with 1 if no gateway has the ID, and with 3 if a gateway does not respond.")]
@@ -33,7 +36,7 @@ pub(crate) struct RequestsArgs {
 
 #[derive(Debug, Args)]
 struct Filter {
-    /// Show the request with this X-Request-Id in full
+    /// Show the request with this id in full: its X-Request-Id, the id of its body or call, or its trace id
     id: Option<String>,
     /// Only requests of these kinds
     #[arg(long, value_delimiter = ',', value_parser = ["ok", "slow", "retried", "failed", "rejected"])]
@@ -68,8 +71,11 @@ struct Lists {
 struct Request {
     gateway: String,
     id: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_ids: Vec<String>,
     at: u64,
     kind: String,
+    kinds: Vec<String>,
     route: String,
     model: Option<String>,
     client: Caller,
@@ -140,7 +146,13 @@ async fn fetch(client: &Client, rows: &[MemberRow], row: &MemberRow) -> Option<V
         requests
             .into_iter()
             .chain(errors)
-            .map(|request| Request { gateway: gateway.clone(), ..request })
+            .map(|mut request| {
+                // A gateway of an earlier release reports only one kind.
+                if request.kinds.is_empty() {
+                    request.kinds.push(request.kind.clone());
+                }
+                Request { gateway: gateway.clone(), ..request }
+            })
             .collect(),
     )
 }
@@ -156,10 +168,6 @@ fn not_found(id: &str) -> Failure {
 
 impl Filter {
     fn matches(&self, request: &Request, now_ms: u64) -> bool {
-        // The id of a call in a batch or a stream is its request's id, a slash and a suffix.
-        let has_id = |id: &String| {
-            request.id.strip_prefix(id).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
         let has_node = |name| {
             request
                 .node_name
@@ -167,9 +175,9 @@ impl Filter {
                 .chain(request.failed_attempts.iter().map(|one| &one.node_name))
                 .any(|own| own == name)
         };
-        self.id.as_ref().is_none_or(has_id)
+        self.id.as_ref().is_none_or(|id| request.has_id(id))
             && self.node.as_ref().is_none_or(has_node)
-            && (self.kind.is_empty() || self.kind.contains(&request.kind))
+            && (self.kind.is_empty() || request.kinds.iter().any(|kind| self.kind.contains(kind)))
             && (self.model.is_none() || self.model == request.model)
             && self.client.as_deref().is_none_or(|client| request.client_names().contains(&client))
             && self.status.is_none_or(|status| status == request.status)
@@ -180,6 +188,18 @@ impl Filter {
 impl Request {
     const fn age(&self, now_ms: u64) -> Duration {
         Duration::from_millis(now_ms.saturating_sub(self.at))
+    }
+
+    fn has_id(&self, id: &str) -> bool {
+        // The id of a call in a batch or a stream is its request's id, a slash and a suffix.
+        let is_own = self.id.strip_prefix(id).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        // The gateway keeps only the start of a long id.
+        let is_start = |other: &str| {
+            other
+                .strip_suffix('…')
+                .is_some_and(|start| start.len() >= TRUNCATED_BYTES_MIN && id.starts_with(start))
+        };
+        is_own || self.other_ids.iter().any(|other| other == id || is_start(other))
     }
 
     fn client_names(&self) -> Vec<&str> {
@@ -210,12 +230,13 @@ impl Request {
         let attempts: Vec<_> =
             self.attempts().map(|(name, outcome, _)| format!("{name}:{outcome}")).collect();
         let model = self.model.as_ref().unwrap_or(&self.route).clone();
-        [self.kind.clone(), self.gateway.clone(), client, model, self.result(), attempts.join(",")]
+        [self.kinds.join(","), self.gateway.clone(), client, model, self.result(), attempts.join(",")]
     }
 
     fn in_full(&self) -> String {
         let mut lines = vec![
-            ("request", format!("{} ({})", self.id, self.kind)),
+            ("request", format!("{} ({})", self.id, self.kinds.join(", "))),
+            ("other ids", self.other_ids.join(", ")),
             ("ended", format!("{} at {}", utc(self.at / 1000), self.gateway)),
             ("client", self.client_names().join(", ")),
             ("route", self.route.clone()),

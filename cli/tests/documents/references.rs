@@ -19,7 +19,7 @@ const END: &str = "<!-- end -->";
 
 /// The sections of the metrics page, with the prefixes of their metrics. The first match wins.
 const METRIC_GROUPS: &[(&str, &str)] = &[
-    ("requests", "http_ websocket rate_limited busy callers_ tls_ trace_"),
+    ("requests", "http_ websocket rate_limited busy callers_ key_requests tls_ trace_"),
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
     ("members", "degraded diagnostics member node_ link_ clock_ gossip_ discovery_ backup_ disk_"),
@@ -29,6 +29,7 @@ const METRIC_GROUPS: &[(&str, &str)] = &[
     ("quality", "part quality_"),
     ("records", "records_"),
     ("upstreams", "upstream_ route_"),
+    ("process", "process_"),
 ];
 
 /// Allowed values that a setting's meaning implies.

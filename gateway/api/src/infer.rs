@@ -49,10 +49,19 @@ impl Form {
 }
 
 /// Handles an inference request.
+pub async fn answer(ctx: RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
+    answer_with_id(ctx, target, &mut None).await
+}
+
+/// Like [`answer`], and leaves the body's `id` in `id`, whatever the outcome.
 ///
 /// A small request is decoded and encoded without a nested `async fn`: each would copy the call or its response several
 /// times, and enlarge this future. For the same reason the rare branches are boxed.
-pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
+pub async fn answer_with_id(
+    mut ctx: RequestContext<'_>,
+    target: &Target<'_>,
+    id: &mut Option<String>,
+) -> Result<HttpResponse, Rejection> {
     let (body, mut room, head_start) = match ctx.streamable_length() {
         Some(length) => Box::pin(preview::stream_body(&mut ctx, target, length)).await?,
         None => ctx.body().await.map(|(body, room)| (body, room, None))?,
@@ -65,9 +74,9 @@ pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<
             let json_bytes = json_length.unwrap_or(body.len());
             let body = Body::new(&ctx, target, body, json_length)?;
             let parsed = if worker_pool::is_large(json_bytes) {
-                Box::pin(body.parse_in_pool(&mut room)).await
+                Box::pin(body.parse_in_pool(&mut room, id)).await
             } else {
-                body.parse(&mut room)
+                body.parse(&mut room, id)
             };
             parsed.map_err(|fault| reject_body(&ctx, target, fault))?
         }
@@ -76,18 +85,18 @@ pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<
     inference.envelope.has_permit = true;
     inference.set_head_start(head_start);
     room.grow(request.made)?;
-    let (request, id, wants) = request.into_parts();
+    let (request, own_id, wants) = request.into_parts();
+    *id = own_id;
     let outcome = inference.infer(request).await;
     // The request has been freed. Release its reservation, so that the response can use the memory.
     drop(room);
     let inferred = outcome?;
     let form = Form::Tensors(wants);
     let json_bytes = form.json_bytes(&inferred.reply);
-    let encode = move || respond(inferred, id.as_deref(), &form);
     if worker_pool::is_large(json_bytes) {
-        Box::pin(worker_pool::run(json_bytes, encode)).await
+        Box::pin(respond_in_pool(inferred, id.clone(), form, json_bytes)).await
     } else {
-        encode()
+        respond(inferred, id.as_deref(), &form)
     }
 }
 
@@ -98,34 +107,71 @@ pub fn generate<'a>(
     target: &'a Target<'_>,
     is_stream: bool,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move { generate_with_id(ctx, target, is_stream, &mut None).await })
+}
+
+/// Like [`generate`], and leaves the body's `id` in `id`, whatever the outcome.
+pub fn generate_with_id<'a>(
+    ctx: &'a mut RequestContext<'_>,
+    target: &'a Target<'_>,
+    is_stream: bool,
+    id: &'a mut Option<String>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
         let (body, mut room) = ctx.json().await?;
         let models = ctx.described(target).await;
-        let model = models::find(&models, &target.model, target.version.as_deref())?;
+        let model = models::find(&models, &target.model, target.version.as_deref())
+            .inspect_err(|_| *id = id_of(&body))?;
         if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
+            *id = id_of(&body);
             let inference = ctx.inference()?;
             let model =
                 inference.language_model_among(models, Some(&target.model), target.version.as_deref())?;
             return generate_fields::answer(inference, &model, (body, room), is_stream).await;
         }
         if model.inputs.is_empty() && model.state != ModelState::Ready {
+            *id = id_of(&body);
             return Err(models::not_ready(model).into());
         }
         // The nodes choose the version unless the client named one, because the model list may be stale.
         let version = target.version.is_some().then_some(model.version);
         let request = oip::parse_generate(&body, model, version)
+            .inspect_err(|_| *id = id_of(&body))
             .map_err(|fault| encoding::or_encoding(&body, fault))?;
         drop((models, body));
         let inference = ctx.inference()?;
         room.grow(request.made)?;
-        let (request, id, _) = request.into_parts();
+        let (request, own_id, _) = request.into_parts();
+        *id = own_id;
         let outcome = inference.infer(request).await;
         drop(room);
         let inferred = outcome?;
         let form = if is_stream { Form::Event } else { Form::Object };
         let json_bytes = form.json_bytes(&inferred.reply);
-        worker_pool::run(json_bytes, move || respond(inferred, id.as_deref(), &form)).await
+        if worker_pool::is_large(json_bytes) {
+            respond_in_pool(inferred, id.clone(), form, json_bytes).await
+        } else {
+            respond(inferred, id.as_deref(), &form)
+        }
     })
+}
+
+/// Returns the `id` of a body whose other fields are invalid, or are parsed elsewhere.
+fn id_of(json: &[u8]) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct Named {
+        id: Option<String>,
+    }
+    serde_json::from_slice::<Named>(json).ok()?.id
+}
+
+async fn respond_in_pool(
+    inferred: Inferred,
+    id: Option<String>,
+    form: Form,
+    json_bytes: usize,
+) -> Result<HttpResponse, Rejection> {
+    worker_pool::run(json_bytes, move || respond(inferred, id.as_deref(), &form)).await
 }
 
 /// Encodes the response, which holds its memory reservation until it is sent.
@@ -205,18 +251,27 @@ impl Body {
         Ok(Self { json, beside: Beside { binary, memory: ctx.shared_memory() }, model, version })
     }
 
-    fn parse(self, room: &mut Reservation) -> Result<InferRequest, Fault> {
+    /// Parses the body. If it is invalid, `id` gets its `id`.
+    fn parse(self, room: &mut Reservation, id: &mut Option<String>) -> Result<InferRequest, Fault> {
         let json = encoding::utf8(self.json, room)?;
         oip::parse(&json, self.beside, self.model, self.version)
+            .inspect_err(|_| *id = id_of(&json))
             .map_err(|fault| encoding::or_encoding(&json, fault))
     }
 
-    async fn parse_in_pool(self, room: &mut Reservation) -> Result<InferRequest, Fault> {
+    async fn parse_in_pool(
+        self,
+        room: &mut Reservation,
+        id: &mut Option<String>,
+    ) -> Result<InferRequest, Fault> {
         // The pool keeps working if the request is cancelled, so the closure must own the reservation.
         let mut own_room = room.split();
         let json_bytes = self.json.len();
-        let (parsed, own_room) =
-            worker_pool::run(json_bytes, move || (self.parse(&mut own_room), own_room)).await;
+        let mut own_id = None;
+        let (parsed, own_room, own_id) =
+            worker_pool::run(json_bytes, move || (self.parse(&mut own_room, &mut own_id), own_room, own_id))
+                .await;
+        *id = own_id;
         room.join(own_room);
         parsed
     }

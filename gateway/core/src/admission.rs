@@ -6,3 +6,4 @@ mod compat;
 pub mod egress;
 pub mod limit;
 pub(crate) mod rejections;
+pub(crate) mod results;

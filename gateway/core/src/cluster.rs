@@ -255,6 +255,14 @@ pub trait Telemetry {
         Box::pin(async { Vec::new() })
     }
 
+    /// Like [`Self::gateway_loads`], with each gateway's traffic by model.
+    fn gateway_reports(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayReport)>> {
+        let loads = self.gateway_loads(deadline);
+        Box::pin(async move {
+            loads.await.into_iter().map(|(node, load)| (node, GatewayReport::new(load, Vec::new()))).collect()
+        })
+    }
+
     /// The recent model activity at the other gateways that respond by the deadline.
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         let _ = deadline;
@@ -263,6 +271,42 @@ pub trait Telemetry {
 }
 
 /// The result of `gateway.load`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GatewayReport {
+    #[serde(flatten)]
+    pub base: GatewayLoad,
+    /// The models with a rejection or a response in the last hour.
+    #[serde(default)]
+    pub traffic: Vec<ModelTraffic>,
+}
+
+impl GatewayReport {
+    pub const fn new(base: GatewayLoad, traffic: Vec<ModelTraffic>) -> Self {
+        Self { base, traffic }
+    }
+}
+
+/// One model's rejections and latency. Each list has one number per minute, and ends with the current minute.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ModelTraffic {
+    pub name: String,
+    /// Requests that a rate limit rejected.
+    pub limited: Vec<u64>,
+    /// All other rejected requests.
+    pub rejected: Vec<u64>,
+    /// `limited` in the last minute.
+    pub limited_now: u64,
+    /// `rejected` in the last minute.
+    pub rejected_now: u64,
+    /// The median latency, or 0 in a minute without a response.
+    pub p50_us: Vec<u64>,
+    pub p99_us: Vec<u64>,
+}
+
+/// A gateway's requests, for all models together. An earlier release reports no rejections.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GatewayLoad {
@@ -270,6 +314,18 @@ pub struct GatewayLoad {
     pub inferences: u64,
     /// The gateway's requests in progress.
     pub in_flight: i64,
+    /// The requests that a rate limit has rejected since the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited: Option<u64>,
+    /// All other rejected requests since the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<u64>,
+    /// `limited` in the last minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_now: Option<u64>,
+    /// `rejected` in the last minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected_now: Option<u64>,
 }
 
 /// Carries out an operator's commands.

@@ -1,16 +1,18 @@
 //! Logs and traces inferences that are not HTTP requests of their own: messages of a WebSocket or a gRPC stream,
-//! entries of a batch, and calls over QUIC.
+//! entries of a batch, and calls over QUIC. Also counts every request for its API key.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use lineside_wire::{Fault, FaultCode};
+use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::{
     admission::{
-        auth::Caller,
+        auth::{Caller, Who},
         limit::{Allowances, Cost},
+        results::RequestResult,
     },
     dispatch::InferenceError,
     errors::shown_name,
@@ -18,7 +20,7 @@ use crate::{
     gateway::{Gateway, shared::Shared},
     telemetry::{
         metrics::CLIENT_GONE,
-        recent::{RequestClient, RequestKind, RequestOutcome, RequestRecord, SLOW_MIN},
+        recent::{ClientIds, RequestClient, RequestKind, RequestOutcome, RequestRecord, SLOW_MIN},
         trace::RequestSpan,
     },
 };
@@ -26,6 +28,9 @@ use crate::{
 /// One inference, from its arrival to its response. Nothing is recorded if it is dropped before it ends.
 pub struct LoggedRequest {
     id: String,
+    /// Where the id of a stream's message begins in `id`.
+    message_id_at: Option<usize>,
+    pub ids: ClientIds,
     route: &'static str,
     arrived: Instant,
     model: Option<String>,
@@ -39,7 +44,32 @@ pub struct LoggedRequest {
 impl LoggedRequest {
     /// Begins a record, which the client can look up by `id`.
     pub const fn new(id: String, route: &'static str, arrived: Instant) -> Self {
-        Self { id, route, arrived, model: None, flight: None, span: None, caller: None, limit: None }
+        Self {
+            id,
+            message_id_at: None,
+            ids: ClientIds::new(None),
+            route,
+            arrived,
+            model: None,
+            flight: None,
+            span: None,
+            caller: None,
+            limit: None,
+        }
+    }
+
+    /// Sets the ids that the request's headers carry: a replaced `X-Request-Id`, and that of its trace.
+    #[must_use]
+    pub fn with_ids(mut self, replaced: Option<String>, traceparent: Option<&str>) -> Self {
+        self.ids.replaced = replaced;
+        self.ids.set_trace(traceparent);
+        self
+    }
+
+    /// Appends the id of a message to that of its call.
+    pub fn append_id(&mut self, message_id: &str) {
+        self.message_id_at = Some(self.id.len() + 1);
+        self.id.extend(["/", message_id]);
     }
 
     /// Sets the request's client.
@@ -72,19 +102,26 @@ impl LoggedRequest {
         // Only a model that exists is routed to a node.
         let exists =
             || outcome.status < 400 || self.flight.as_ref().is_some_and(|flight| flight.node.is_some());
-        shared.metrics.responded(model, self.route, outcome.status, exists);
+        shared.metrics.count_response(model, self.route, outcome, exists);
     }
 
     /// Counts and records the finished request.
     pub fn end(self, shared: &Shared, outcome: &RequestOutcome<'_>) {
         self.count(shared, outcome);
-        let Self { id, route, arrived, model, flight, span, caller, limit } = self;
+        let Self { id, message_id_at, mut ids, route, arrived, model, flight, span, caller, limit } = self;
         let (caller, flight) = (caller.as_ref(), flight.as_ref());
         let is_listed = shared.lists_request(caller, flight, outcome, arrived.elapsed());
-        shared.record_request(is_listed, span.as_ref(), || RequestRecord {
-            client: caller.and_then(RequestClient::of),
-            limit,
-            ..RequestRecord::new(shared.now_ms(), (id, route, arrived), model, flight, outcome)
+        shared.record_request(is_listed, span.as_ref(), || {
+            if let Some(at) = message_id_at {
+                ids.body = Some(id[at..].to_owned());
+            }
+            let other_ids = ids.besides(&id);
+            RequestRecord {
+                client: caller.and_then(RequestClient::of),
+                limit,
+                other_ids,
+                ..RequestRecord::new(shared.now_ms(), (id, route, arrived), model, flight, outcome)
+            }
         });
     }
 
@@ -94,6 +131,50 @@ impl LoggedRequest {
             shared,
             &outcome.map_or_else(RequestOutcome::from, |_| RequestOutcome::well(StatusCode::OK)),
         );
+    }
+}
+
+/// Counts one call for its API key when it is dropped: as failed, unless it has ended otherwise.
+#[must_use]
+pub struct CountedCall {
+    shared: Arc<Shared>,
+    who: Who,
+    /// `None` if the call is counted elsewhere.
+    result: Option<RequestResult>,
+}
+
+impl CountedCall {
+    /// Begins a call. Its `caller` is `None` if it is not authenticated.
+    pub fn new(shared: &Arc<Shared>, caller: Option<&Caller>) -> Self {
+        let who = caller.map_or(Who::Anonymous, |caller| caller.who.clone());
+        Self { shared: Arc::clone(shared), who, result: Some(RequestResult::Failed) }
+    }
+
+    /// Sets the caller, once it is authenticated.
+    pub fn set_caller(&mut self, caller: &Caller) {
+        self.who = caller.who.clone();
+    }
+
+    pub fn end(mut self, outcome: &RequestOutcome<'_>) {
+        self.result = Some(outcome.result());
+    }
+
+    /// Like [`Self::end`], with the outcome as a `Result`.
+    pub fn end_as<T>(self, outcome: Result<T, &Fault>) {
+        self.end(&outcome.map_or_else(RequestOutcome::from, |_| RequestOutcome::well(StatusCode::OK)));
+    }
+
+    /// Does not count the call: it is exempt, or carries others that count in its place.
+    pub fn discard(mut self) {
+        self.result = None;
+    }
+}
+
+impl Drop for CountedCall {
+    fn drop(&mut self) {
+        if let Some(result) = self.result {
+            self.shared.metrics.keys.count(&self.shared.auth, Some(&self.who), result);
+        }
     }
 }
 
@@ -118,6 +199,17 @@ impl Gateway {
 }
 
 impl Shared {
+    /// Counts a finished request for its API key. Its `caller` is `None` if it was not authenticated.
+    #[inline]
+    pub fn count_request(&self, caller: Option<&Caller>, outcome: &RequestOutcome<'_>) {
+        self.metrics.keys.count(&self.auth, caller.map(|caller| &caller.who), outcome.result());
+    }
+
+    /// Adds the requests of every current API key to a scrape.
+    pub fn register_key_requests(&self, scrape: &mut Registry) {
+        scrape.register_collector(Box::new(self.metrics.keys.snapshot(&self.auth)));
+    }
+
     /// Records a request's outcome, if the recent requests, its trace or the access log need it.
     pub fn log_request(
         &self,

@@ -13,7 +13,8 @@ use hyper::body::{Body, Frame, SizeHint};
 use lineside_gateway_core::{
     endpoints,
     gateway::shared::Shared,
-    telemetry::metrics::CLIENT_GONE,
+    request_log::CountedCall,
+    telemetry::{metrics::CLIENT_GONE, recent::RequestOutcome},
     transport::{
         body::{BodyError, MemoryBudget, Reservation},
         upload::{Upload, UploadTimes},
@@ -22,7 +23,7 @@ use lineside_gateway_core::{
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::{Instant, Sleep};
 
-use crate::status;
+use crate::{call_state::CallState, status};
 
 /// The length of a message's prefix: a compression flag and a big-endian 32-bit length.
 const PREFIX_BYTES: usize = 5;
@@ -254,18 +255,34 @@ where
 /// Counts a call in the metrics exactly once: when its status is known, or as a disconnect if it is dropped first.
 pub(super) struct CallRecord {
     shared: Arc<Shared>,
-    arrived: Instant,
+    pub(super) arrived: Instant,
     is_counted: bool,
+    /// The count for the call's API key, or `None` if the call is exempt.
+    pub(super) for_key: Option<CountedCall>,
+    /// The state of a stream, whose messages count for the key in its place.
+    pub(super) stream: Option<Arc<CallState>>,
 }
 
 impl CallRecord {
     pub(super) fn new(shared: &Arc<Shared>, arrived: Instant) -> Self {
-        Self { shared: Arc::clone(shared), arrived, is_counted: false }
+        let for_key = Some(CountedCall::new(shared, None));
+        Self { shared: Arc::clone(shared), arrived, is_counted: false, for_key, stream: None }
     }
 
     pub(super) fn count(&mut self, status: u16) {
+        self.end(&RequestOutcome { status, code: None, message: None });
+    }
+
+    pub(super) fn end(&mut self, outcome: &RequestOutcome<'_>) {
         if !std::mem::replace(&mut self.is_counted, true) {
-            self.shared.metrics.count_http(endpoints::GRPC, status, self.arrived.elapsed());
+            self.shared.metrics.count_http(endpoints::GRPC, outcome.status, self.arrived.elapsed());
+        }
+        match self.for_key.take() {
+            Some(counted) if self.stream.as_ref().is_some_and(|state| state.has_messages()) => {
+                counted.discard();
+            }
+            Some(counted) => counted.end(outcome),
+            None => {}
         }
     }
 }
@@ -308,7 +325,7 @@ impl Body for CountedBody {
                 frame
                     .trailers_ref()
                     .iter()
-                    .for_each(|trailers| this.record.count(status::http_status(trailers)));
+                    .for_each(|trailers| this.record.end(&status::outcome_of(trailers)));
             }
             Some(Err(_)) => this.record.count(500),
             None => {}

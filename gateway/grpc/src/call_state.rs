@@ -1,7 +1,10 @@
 //! The state of one call, from admission to response.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -17,7 +20,7 @@ use lineside_gateway_core::{
     flight::Flight,
     gateway::{Gateway, shared::Shared},
     inference::{Envelope, Inference},
-    request_log::LoggedRequest,
+    request_log::{CountedCall, LoggedRequest},
     telemetry::recent::RequestOutcome,
     transport::{body::Reservation, headers, shared_memory::Access},
 };
@@ -26,7 +29,7 @@ use tokio::time::Instant;
 use tonic::{Response, Status, codec::CompressionEncoding};
 
 use crate::{
-    body::CallMemory,
+    body::{CallMemory, CallRecord},
     generated::inference::{ModelInferRequest, ModelInferResponse},
     generation::StreamedText,
     request, status,
@@ -41,6 +44,10 @@ pub(super) struct CallState {
     pub(super) arrived: Instant,
     /// The call's `X-Request-Id`.
     id: String,
+    /// The client's own `X-Request-Id`, if `id` replaces it.
+    replaced_id: Option<String>,
+    /// Whether a message of the call's stream has been counted.
+    has_messages: AtomicBool,
     /// The timeout that the client requested.
     pub(super) timeout: Option<Duration>,
     traceparent: Option<String>,
@@ -71,6 +78,16 @@ pub(super) struct Message {
     pub(super) arrived: Instant,
 }
 
+/// How a method is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// Without any check, so that an overloaded gateway can still report its state.
+    Exempt,
+    /// Authenticated, but not charged to a rate limit.
+    Probe,
+    Charged,
+}
+
 impl CallState {
     /// Authenticates a call, and charges it to the rate limit unless it is a probe. An exempt call skips both.
     ///
@@ -80,21 +97,30 @@ impl CallState {
         gateway: &Arc<Gateway>,
         origin: &Origin,
         headers: &HeaderMap,
-        is_exempt: bool,
-        is_probe: bool,
-        arrived: Instant,
+        admission: Admission,
+        replaced_id: Option<String>,
+        record: &mut CallRecord,
     ) -> Result<Self, Status> {
-        let shared = &gateway.shared;
+        let (shared, arrived, traceparent) = (&gateway.shared, record.arrived, headers::traceparent(headers));
         let id = headers::request_id(headers).to_str().unwrap_or_default().to_owned();
-        let logged = || LoggedRequest::new(id.clone(), endpoints::GRPC, arrived);
-        let caller = if is_exempt {
+        let logged = || {
+            LoggedRequest::new(id.clone(), endpoints::GRPC, arrived)
+                .with_ids(replaced_id.clone(), traceparent.as_deref())
+        };
+        let caller = if admission == Admission::Exempt {
+            if let Some(counted) = record.for_key.take() {
+                counted.discard();
+            }
             None
         } else {
             let caller = shared.auth.caller(origin, headers).map_err(|rejection| {
                 logged().by(&shared.auth.anybody(origin, headers)).end(shared, &(&rejection).into());
                 status::of_rejection(&rejection)
             })?;
-            if !is_probe {
+            if let Some(counted) = &mut record.for_key {
+                counted.set_caller(&caller);
+            }
+            if admission == Admission::Charged {
                 gateway.admit(&caller, Cost::ONE, logged).map_err(status::of_fault)?;
             }
             Some(caller)
@@ -108,8 +134,10 @@ impl CallState {
             caller,
             arrived,
             id,
+            replaced_id,
+            has_messages: AtomicBool::new(false),
             timeout,
-            traceparent: headers::traceparent(headers),
+            traceparent,
             part: headers::part(headers).map_err(|rejection| status::of_rejection(&rejection))?,
             affinity: headers::affinity(headers).map_err(|rejection| status::of_rejection(&rejection))?,
             memory: shared.shared_memory(origin.address, headers),
@@ -169,12 +197,14 @@ impl CallState {
         stream_deadline: Option<Instant>,
     ) -> (LoggedRequest, Envelope) {
         let Message { request, arrived, .. } = message;
-        let id = match request::id(&request.id) {
-            Some("") | None => self.id.clone(),
-            Some(own) => format!("{}/{own}", self.id),
-        };
-        let mut logged =
-            self.caller.iter().fold(LoggedRequest::new(id, endpoints::GRPC, *arrived), LoggedRequest::by);
+        let logged = LoggedRequest::new(self.id.clone(), endpoints::GRPC, *arrived)
+            .with_ids(self.replaced_id.clone(), self.traceparent.as_deref());
+        let mut logged = self.caller.iter().fold(logged, LoggedRequest::by);
+        match request::id(&request.id) {
+            Some("") => {}
+            Some(own) => logged.append_id(own),
+            None => logged.ids.body = Some(request.id.clone()),
+        }
         logged.is_for(&request.model_name);
         let traceparent = logged.trace(self.shared(), self.traceparent.clone());
         let envelope = Envelope {
@@ -186,6 +216,16 @@ impl CallState {
             ..Envelope::new(*arrived, self.timeout)
         };
         (logged, envelope)
+    }
+
+    /// Begins to count one message of a stream for its API key. The stream itself then no longer counts.
+    pub(super) fn count_message(&self, caller: Option<&Caller>) -> CountedCall {
+        self.has_messages.store(true, Ordering::Relaxed);
+        CountedCall::new(self.shared(), caller)
+    }
+
+    pub(super) fn has_messages(&self) -> bool {
+        self.has_messages.load(Ordering::Relaxed)
     }
 
     /// Returns the flight of the call's first inference.

@@ -53,7 +53,7 @@ use tracing::Instrument as _;
 
 use self::{
     body::{Bounds, CallRecord, CountedBody, WatchedBody},
-    call_state::CallState,
+    call_state::{Admission, CallState},
     generated::inference::grpc_inference_service_server::{GrpcInferenceServiceServer, SERVICE_NAME},
     health::HealthService,
     service::Inference,
@@ -86,7 +86,7 @@ pub fn answer<'a>(
     Box::pin(async move {
         let arrived = Instant::now();
         let mut record = CallRecord::new(&gateway.shared, arrived);
-        let id = headers::request_id(request.headers());
+        let (id, replaced_id) = headers::request_ids(request.headers());
         request.headers_mut().insert(headers::REQUEST_ID, id.clone());
         if request.version() != Version::HTTP_2 {
             let text = "gRPC needs HTTP/2: use prior knowledge (h2c), or ALPN over TLS";
@@ -98,9 +98,16 @@ pub fn answer<'a>(
         let explain = explain::is_asked(request.headers(), request.uri());
         let span = tracing::debug_span!("grpc", ?id, path = request.uri().path());
         let method = Method::from_path(request.uri().path());
-        let (is_exempt, is_probe) = (method.is_exempt(), method == Method::ModelReady);
-        let state =
-            CallState::admit(gateway, origin, request.headers(), is_exempt, is_probe, arrived).map(Arc::new);
+        let state = CallState::admit(
+            gateway,
+            origin,
+            request.headers(),
+            method.admission(),
+            replaced_id,
+            &mut record,
+        )
+        .map(Arc::new);
+        record.stream = state.as_ref().ok().filter(|_| method == Method::Stream).cloned();
         let serving = async {
             match &state {
                 Ok(state) => Box::pin(method.serve(state, request)).await,
@@ -111,8 +118,9 @@ pub fn answer<'a>(
         let headers = response.headers_mut();
         // A rejected call has a trailers-only response: the status is in the headers, and there is no body.
         if headers.contains_key(Status::GRPC_STATUS) {
-            let code = status::http_status(headers);
-            record.count(code);
+            let outcome = status::outcome_of(headers);
+            record.end(&outcome);
+            let code = outcome.status;
             let reason = headers.get(Status::GRPC_MESSAGE);
             span.in_scope(|| tracing::debug!(code, ?reason, "a call was rejected"));
         }
@@ -142,7 +150,7 @@ enum Method {
     Stream,
     /// `ServerLive`, `ServerReady`.
     Server,
-    /// `ModelReady`: a probe, which is authenticated but not charged.
+    /// `ModelReady`.
     ModelReady,
     /// Every other method of the protocol's service.
     Other,
@@ -170,9 +178,14 @@ impl Method {
         }
     }
 
-    /// Whether the method bypasses admission, so that an overloaded gateway can still report its state.
-    const fn is_exempt(self) -> bool {
-        matches!(self, Self::Server | Self::Health)
+    const fn admission(self) -> Admission {
+        match self {
+            Self::Server | Self::Health => Admission::Exempt,
+            Self::ModelReady => Admission::Probe,
+            Self::Infer | Self::Stream | Self::Other | Self::Reflection(_) | Self::Unknown => {
+                Admission::Charged
+            }
+        }
     }
 
     fn bounds(self, state: &CallState) -> Bounds {

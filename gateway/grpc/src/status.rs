@@ -155,10 +155,15 @@ fn executed(executed: Executed) -> MetadataValue<Ascii> {
 
 /// Converts an error status to an outcome for the request log, which uses HTTP status codes.
 pub(super) fn outcome(status: &Status) -> RequestOutcome<'_> {
-    let name = status.metadata().get(CODE).and_then(|name| name.to_str().ok());
-    let code = FaultCode::ALL.iter().map(|code| code.name()).find(|code| Some(*code) == name);
     let response: http::Response<()> = status.clone().into_http();
-    RequestOutcome { status: http_status(response.headers()), code, message: Some(status.message()) }
+    RequestOutcome { message: Some(status.message()), ..outcome_of(response.headers()) }
+}
+
+/// Returns the outcome of a call with these headers or trailers, without its message.
+pub(super) fn outcome_of(trailers: &HeaderMap) -> RequestOutcome<'static> {
+    let name = trailers.get(CODE).and_then(|name| name.to_str().ok());
+    let code = name.and_then(|name| FaultCode::ALL.iter().map(|code| code.name()).find(|code| *code == name));
+    RequestOutcome { status: http_status(trailers), code, message: None }
 }
 
 /// Returns the HTTP status under which metrics count a call with these headers or trailers.

@@ -214,7 +214,14 @@ impl Driver {
             match event {
                 Event::Request(Ok(Some(request))) => self.begin(request, deadline),
                 Event::Request(Ok(None)) => self.is_open = false,
-                Event::Request(Err(status)) => self.close(status),
+                Event::Request(Err(error)) => {
+                    let outcome = status::outcome(&error);
+                    // A message that is too large or invalid was a request. A connection that broke was none.
+                    if matches!(outcome.status, 400 | 413) {
+                        self.state.count_message(self.state.caller.as_ref()).end(&outcome);
+                    }
+                    self.close(error);
+                }
                 Event::Completed(Ok((number, response))) => {
                     self.sequences.retain(|_, (newest, _)| *newest != number);
                     self.ready.insert(number, response);
@@ -296,6 +303,7 @@ impl Driver {
         });
         let taken = self.state.call_memory.take().map_err(status::of_fault);
         let caller = self.state.caller(&self.headers);
+        let counted = state.count_message(caller.as_ref().ok());
         let arrived = Instant::now();
         self.running.spawn(async move {
             if let Some(previous) = turn.previous.take() {
@@ -313,7 +321,12 @@ impl Driver {
                 // Admission has already charged for the stream's first inference.
                 state.run(message, &caller, u32::from(number > 0), deadline).await.map(succeeded)
             };
-            let response = match outcome.await {
+            let outcome: Result<StreamItem, Status> = outcome.await;
+            match &outcome {
+                Ok(_) => counted.end_as(Ok(())),
+                Err(error) => counted.end(&status::outcome(error)),
+            }
+            let response = match outcome {
                 Ok(response) => response,
                 Err(status) if end_on_error => (Err(status), None),
                 Err(status) => (Ok(failed(&status, template)), None),

@@ -4,6 +4,7 @@ mod activity;
 mod machines;
 mod path;
 mod scope;
+mod traffic;
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +17,7 @@ use futures_util::future::LocalBoxFuture;
 use lineside_diagnosis::{ClusterDiagnostic, redundancy::MachineLosses};
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission},
-    cluster::GatewayLoad,
+    cluster::{GatewayLoad, GatewayReport, ModelTraffic},
     gateway::{Gateway, shared::Shared},
     routing::report::UpstreamReport,
 };
@@ -35,6 +36,7 @@ use self::{
     activity::{Activity, TICK},
     machines::Machines,
     path::RequestPath,
+    traffic::{Reading, Traffic},
 };
 use crate::services::{Services, Shard};
 
@@ -61,6 +63,8 @@ pub struct Feed {
     wake_poller: Notify,
     activity: Mutex<Activity>,
     others: Mutex<ActivityResult>,
+    traffic: Mutex<Traffic>,
+    others_traffic: Mutex<Vec<ModelTraffic>>,
     machines: Mutex<Machines>,
     gateways: Mutex<BTreeMap<NodeId, GatewayLoad>>,
     redundancy: Mutex<Vec<MachineLosses>>,
@@ -72,7 +76,7 @@ pub(crate) struct Snapshot {
     members: MembersResult,
     diagnostics: Vec<ClusterDiagnostic>,
     models: Vec<ModelInfo>,
-    activity: ActivityResult,
+    activity: ClusterActivity,
     upstreams: UpstreamReport,
     /// The sequence number of this gateway's latest request.
     requests: u64,
@@ -85,6 +89,14 @@ pub(crate) struct Snapshot {
     machines: Section,
     path: Section,
     redundancy: Section,
+}
+
+/// The section `activity`: the last hour of all gateways.
+#[derive(Clone, Default, Serialize)]
+struct ClusterActivity {
+    #[serde(flatten)]
+    base: ActivityResult,
+    traffic: Vec<ModelTraffic>,
 }
 
 /// A section of an update as JSON, with a hash for change detection.
@@ -170,11 +182,21 @@ pub(crate) fn own_activity(services: &Services) -> ActivityResult {
     ActivityResult { models, jobs: services.jobs().map_or(0, |jobs| jobs.changes()), parts }
 }
 
-fn all_activity(services: &Services) -> ActivityResult {
+/// Returns this gateway's load, and its traffic in the last hour.
+pub(crate) fn own_report(services: &Services) -> GatewayReport {
+    let traffic = services.feed.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+    traffic.report(Reading::of(&services.shared.metrics))
+}
+
+fn all_activity(services: &Services) -> ClusterActivity {
     let mut all = own_activity(services);
     all.add(services.feed.others.lock().unwrap_or_else(PoisonError::into_inner).clone());
     all.models.sort_by(|a, b| a.name.cmp(&b.name));
-    all
+    let others = services.feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    ClusterActivity {
+        base: all,
+        traffic: traffic::merge(own_report(services).traffic.into_iter().chain(others)),
+    }
 }
 
 /// Records the last hour's activity and publishes snapshots to subscribers. Never completes.
@@ -199,7 +221,15 @@ async fn publish(shard: &Shard) {
             refilled_at = now;
         }
         if TICK <= now - read_at {
-            feed.activity.lock().unwrap_or_else(PoisonError::into_inner).tick(shared.metrics.totals(), now);
+            let ends_minute = feed
+                .activity
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .tick(shared.metrics.totals(), now);
+            feed.traffic
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .tick(Reading::of(&shared.metrics), ends_minute);
             read_at = now;
         }
         if !feed.is_watched() {
@@ -249,10 +279,12 @@ async fn poll_members(shard: &Shard) {
         };
         let gateways = async {
             // Read in the same round as the other gateways, so that their shares are comparable.
-            let own = (shard.cluster.status().answered_by, shard.shared.metrics.load());
-            let others = shard.cluster.gateway_loads(polled_at + POLL_TIMEOUT).await;
+            let own = (shard.cluster.status().answered_by, own_report(&shard.services).base);
+            let others = shard.cluster.gateway_reports(polled_at + POLL_TIMEOUT).await;
             *feed.gateways.lock().unwrap_or_else(PoisonError::into_inner) =
-                others.into_iter().chain([own]).collect();
+                others.iter().map(|(node, report)| (*node, report.base)).chain([own]).collect();
+            *feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner) =
+                traffic::merge(others.into_iter().flat_map(|(_, report)| report.traffic));
         };
         let (others, (), (), ()) =
             tokio::join!(shard.cluster.activity(polled_at + POLL_TIMEOUT), readings, redundancy, gateways);
@@ -331,8 +363,9 @@ impl Snapshot {
         } else {
             let models: Vec<_> = self.models.iter().filter(|model| sees(model)).collect();
             let mut activity = self.activity.clone();
-            activity.models.retain(|model| caller.sees_model(model.name.as_str()));
-            activity.parts.retain(|row| caller.sees_model(row.model.as_str()));
+            activity.traffic.retain(|model| caller.sees_model(&model.name));
+            activity.base.models.retain(|model| caller.sees_model(model.name.as_str()));
+            activity.base.parts.retain(|row| caller.sees_model(row.model.as_str()));
             (
                 Section::new(&models).if_changed(&mut sent.models),
                 Section::new(&activity).if_changed(&mut sent.activity),
@@ -375,7 +408,7 @@ impl Snapshot {
                 .then(|| self.redundancy.if_changed(&mut sent.redundancy))
                 .flatten(),
             requests: changed(self.requests, &mut sent.requests),
-            jobs: changed(self.activity.jobs, &mut sent.jobs),
+            jobs: changed(self.activity.base.jobs, &mut sent.jobs),
         }
     }
 }
@@ -463,7 +496,7 @@ mod tests {
             all_upstreams: Section::new(&UpstreamReport::default()),
             upstreams: UpstreamReport::default(),
             models,
-            activity: ActivityResult::default(),
+            activity: ClusterActivity::default(),
         }
     }
 

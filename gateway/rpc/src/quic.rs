@@ -10,20 +10,20 @@ use lineside_gateway_core::{
         egress::mark,
         limit::Cost,
     },
-    cluster::Cluster,
+    cluster::{Cluster, GatewayReport},
     dispatch::{InferenceError, Inferred},
     endpoints,
     errors::invalid,
     gateway::shared::Shared,
     inference::{Envelope, GenerationRequest, Inference, TensorRequest},
-    request_log::LoggedRequest,
+    request_log::{CountedCall, LoggedRequest},
     routing::report::UpstreamReport,
     transport::headers::{AFFINITY_BYTES_MAX, new_request_id},
 };
 use lineside_gateway_jobs::remote;
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_jobs::Owner;
-use lineside_mesh::{Incoming, NotSent, Served, Service};
+use lineside_mesh::{Incoming, NotSent, Responder, Served, Service};
 use lineside_wire::{
     Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, ModelVersion, PayloadBuilder,
     decode_part, method, summary::Prediction,
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    methods,
+    feed, methods,
     methods::{
         Params, RpcCall, RpcResult, Work,
         handlers::{EncodedParams, Handler, Request},
@@ -81,6 +81,12 @@ impl GatewayRpc {
     /// Returns the current state of the gateway's upstreams and routes.
     pub fn upstreams(&self) -> UpstreamReport {
         UpstreamReport::of(&self.shard.shared.routing, &*self.shard.cluster)
+    }
+
+    /// Returns the result of `gateway.load`.
+    #[must_use]
+    pub fn report(&self) -> GatewayReport {
+        feed::own_report(&self.shard.services)
     }
 
     /// Runs a model on the image of a station of this process, and returns the JSON of `/predict`.
@@ -137,21 +143,21 @@ impl GatewayRpc {
         }))
     }
 
-    fn jobs(&self, call: Incoming, caller: &Caller, request: Box<JobCall>) -> Served {
+    fn jobs(&self, call: Incoming, counted: CountedCall, caller: &Caller, request: Box<JobCall>) -> Served {
         let service = self.shard.job_service(caller);
-        Served::Later(Box::pin(
-            async move { finish(call, request.call(&service).await.map(RpcResult::Jobs)) },
-        ))
+        Served::Later(Box::pin(async move {
+            finish(call, counted, request.call(&service).await.map(RpcResult::Jobs));
+        }))
     }
 
-    fn infer(&self, mut call: Incoming, caller: Caller) -> Served {
+    fn infer(&self, mut call: Incoming, counted: CountedCall, caller: Caller) -> Served {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let decoded = decode_part::<InferParams>(&call.params)
                 .and_then(|params| Ok((begin(&shard, &caller, &params.model, &mut call)?, params)));
             let ((mut logged, envelope), params) = match decoded {
                 Ok(decoded) => decoded,
-                Err(fault) => return call.reply.fail(&fault, None),
+                Err(fault) => return fail(call.reply, counted, &fault),
             };
             let mut payload = PayloadBuilder::new();
             payload.push(call.payload);
@@ -160,16 +166,17 @@ impl GatewayRpc {
                 Ok(Inferred { reply: answer, flight, room: _reservation, .. }) => {
                     logged.flight = Some(flight);
                     logged.end_as(&shard.shared, Ok(()));
+                    counted.end_as(Ok(()));
                     let mut payload = PayloadBuilder::new();
                     payload.push(answer.payload);
                     call.reply.answer(&answer.result, Some(&answer.report), payload);
                 }
-                Err(error) => call.reply.fail(&failed(&shard, logged, error), None),
+                Err(error) => fail(call.reply, counted, &failed(&shard, logged, error)),
             }
         }))
     }
 
-    fn generate(&self, mut call: Incoming, caller: Caller) -> Served {
+    fn generate(&self, mut call: Incoming, counted: CountedCall, caller: Caller) -> Served {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let decoded = decode_part::<GenerateParams>(&call.params).and_then(|params| {
@@ -181,11 +188,11 @@ impl GatewayRpc {
             let mut reply = call.reply;
             let ((mut logged, envelope), request) = match decoded {
                 Ok(decoded) => decoded,
-                Err(fault) => return reply.fail(&fault, None),
+                Err(fault) => return fail(reply, counted, &fault),
             };
             let mut text = match Inference::new(&shard.gateway, &caller, envelope).generate(request).await {
                 Ok(text) => text,
-                Err(error) => return reply.fail(&failed(&shard, logged, error), None),
+                Err(error) => return fail(reply, counted, &failed(&shard, logged, error)),
             };
             logged.flight = Some(text.flight());
             logged.end_as(&shard.shared, Ok(()));
@@ -194,30 +201,40 @@ impl GatewayRpc {
                     Ok(Some(item)) => match reply.item(&item, PayloadBuilder::new()).await {
                         Ok(()) => {}
                         Err(NotSent::Gone) => return,
-                        Err(NotSent::TooLong(fault)) => return reply.fail(&fault, None),
+                        Err(NotSent::TooLong(fault)) => return fail(reply, counted, &fault),
                     },
-                    Ok(None) => return reply.answer(&Empty {}, None, PayloadBuilder::new()),
-                    Err(fault) => return reply.fail(&fault, None),
+                    Ok(None) => {
+                        counted.end_as(Ok(()));
+                        return reply.answer(&Empty {}, None, PayloadBuilder::new());
+                    }
+                    Err(fault) => return fail(reply, counted, &fault),
                 }
             }
         }))
     }
 
-    fn work(&self, call: Incoming, caller: Caller, work: Work) -> Served {
+    fn work(&self, call: Incoming, counted: CountedCall, caller: Caller, work: Work) -> Served {
         let shard = Arc::clone(&self.shard);
         let client = caller.charged;
         Served::Later(Box::pin(async move {
             let _permit = match shard.shared.capacity.enter(client) {
                 Ok(permit) => permit,
-                Err(fault) => return call.reply.fail(&fault, None),
+                Err(fault) => return fail(call.reply, counted, &fault),
             };
             let timeout = call.deadline.map(|deadline| deadline - call.arrived);
             let deadline = work.deadline(&shard.shared, call.arrived, timeout);
-            finish(call, methods::work(&shard, &caller, work, deadline).await);
+            finish(call, counted, methods::work(&shard, &caller, work, deadline).await);
         }))
     }
 
-    fn handle(&self, call: Incoming, caller: Caller, row: &'static MethodSpec, handler: Handler) -> Served {
+    fn handle(
+        &self,
+        call: Incoming,
+        counted: CountedCall,
+        caller: Caller,
+        row: &'static MethodSpec,
+        handler: Handler,
+    ) -> Served {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let (encoded, arrived) = (&call.params, call.arrived);
@@ -231,7 +248,7 @@ impl GatewayRpc {
                 Ok(result.seen_by(&shard.shared, caller))
             }
             .await;
-            finish(call, outcome);
+            finish(call, counted, outcome);
         }))
     }
 
@@ -242,8 +259,10 @@ impl GatewayRpc {
         // Health probes are free. Per-model limits are charged when the model runs.
         if call.method != method::HEALTH {
             let id = || new_request_id().to_str().unwrap_or_default().to_owned();
-            self.shard
-                .admit(&caller, Cost::ONE, || LoggedRequest::new(id(), endpoints::QUIC, call.arrived))?;
+            self.shard.admit(&caller, Cost::ONE, || {
+                LoggedRequest::new(id(), endpoints::QUIC, call.arrived)
+                    .with_ids(None, call.context.traceparent.as_deref())
+            })?;
         }
         Ok((table::lookup(&call.method, Wire::Quic)?, caller))
     }
@@ -295,11 +314,21 @@ fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fa
     error.fault
 }
 
-fn finish(call: Incoming, outcome: Result<RpcResult, Fault>) {
+fn finish(call: Incoming, counted: CountedCall, outcome: Result<RpcResult, Fault>) {
+    if call.method == method::HEALTH {
+        counted.discard();
+    } else {
+        counted.end_as(outcome.as_ref());
+    }
     match outcome {
         Ok(result) => call.reply.answer(&result, None, PayloadBuilder::new()),
         Err(fault) => call.reply.fail(&fault, None),
     }
+}
+
+fn fail(reply: Responder, counted: CountedCall, fault: &Fault) {
+    counted.end(&fault.into());
+    reply.fail(fault, None);
 }
 
 impl Service for GatewayRpc {
@@ -307,9 +336,11 @@ impl Service for GatewayRpc {
         if call.method == method::JOBS_FORWARD {
             return self.local_jobs(call);
         }
+        // A peer has a certificate, and no API key.
+        let counted = CountedCall::new(&self.shard.shared, None);
         let admitted = match self.admit(&call) {
             Ok((row, caller)) => match row.dispatch {
-                Dispatch::Handler(handler) => return self.handle(call, caller, row, handler),
+                Dispatch::Handler(handler) => return self.handle(call, counted, caller, row, handler),
                 Dispatch::Variant(method) => Ok((row, method, caller)),
             },
             Err(fault) => Err(fault),
@@ -328,15 +359,15 @@ impl Service for GatewayRpc {
         });
         let outcome = match decoded {
             Ok((RpcCall::Query(query), ..)) => Ok(methods::answer_query(&self.shard, &query)),
-            Ok((RpcCall::Work(work), _, caller)) => return self.work(call, caller, work),
-            Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, &caller, request),
+            Ok((RpcCall::Work(work), _, caller)) => return self.work(call, counted, caller, work),
+            Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, counted, &caller, request),
             Ok((RpcCall::Ready(result), ..)) => Ok(*result),
-            Ok((RpcCall::Infer, _, caller)) => return self.infer(call, caller),
-            Ok((RpcCall::Generate, _, caller)) => return self.generate(call, caller),
+            Ok((RpcCall::Infer, _, caller)) => return self.infer(call, counted, caller),
+            Ok((RpcCall::Generate, _, caller)) => return self.generate(call, counted, caller),
             Ok((RpcCall::Watch | RpcCall::Discover | RpcCall::Task(_), row, _)) => Err(table::unserved(row)),
             Err(fault) => Err(fault),
         };
-        finish(call, outcome);
+        finish(call, counted, outcome);
         Served::Done
     }
 }

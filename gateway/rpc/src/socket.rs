@@ -91,6 +91,7 @@ pub fn upgrade(shard: &Arc<Shard>, ctx: &mut RequestContext<'_>) -> Result<HttpR
     let client = SocketClient {
         shard: Arc::clone(shard),
         id: ctx.state.id.to_str().unwrap_or_default().to_owned(),
+        replaced_id: headers::replaced_request_id(&ctx.head.headers),
         origin: ctx.origin.clone(),
         auth_headers: handshake::auth_headers(&ctx.head.headers),
         timeout: ctx.timeout,

@@ -13,7 +13,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::FaultCode;
 
-use super::Exchange;
+use super::{Exchange, Source};
 
 impl Exchange<'_> {
     pub(super) fn count(&self, outcome: &Result<HttpResponse, Rejection>, head: &Parts) {
@@ -27,11 +27,16 @@ impl Exchange<'_> {
             }
         };
         shared.metrics.count_http(self.route, summary.status, took);
+        self.count_for_key(&summary);
         // These routes also accept calls and jobs that have not run on any node.
         let is_inference = self.may_infer && !outcome.as_ref().is_ok_and(|response| response.node.is_none());
         if let Some(model) = self.state.model.get().filter(|_| is_inference) {
             let exists = || self.shard.models_for(model).iter().any(|known| known.name.as_str() == model);
-            shared.metrics.responded(model, self.route, summary.status, exists);
+            match self.source {
+                Source::Connection(_) => shared.metrics.count_response(model, self.route, &summary, exists),
+                // A job that finds the cluster busy runs again, so no client sees a rejection.
+                Source::Job { .. } => shared.metrics.responded(model, self.route, summary.status, exists),
+            }
         }
         let span = self.span.as_ref().filter(|_| is_inference);
         let record = || {
@@ -53,6 +58,13 @@ impl Exchange<'_> {
         }
     }
 
+    #[inline]
+    fn count_for_key(&self, summary: &RequestOutcome<'_>) {
+        if self.counts_for_key {
+            self.shard.shared.count_request(self.caller.as_ref(), summary);
+        }
+    }
+
     #[cold]
     fn count_cancelled(&self) {
         let (shared, took) = (&self.shard.shared, self.state.arrived.elapsed());
@@ -60,6 +72,7 @@ impl Exchange<'_> {
         let message = Some("the client stopped waiting for the response");
         let summary =
             RequestOutcome { status: CLIENT_GONE, code: Some(FaultCode::Cancelled.name()), message };
+        self.count_for_key(&summary);
         let is_listed = self.may_infer && shared.lists_request(self.caller.as_ref(), None, &summary, took);
         shared.record_request(is_listed, None, || self.record(None, &summary));
     }
@@ -74,6 +87,7 @@ impl Exchange<'_> {
             summary,
         );
         record.client = self.caller.as_ref().and_then(RequestClient::of);
+        record.other_ids = self.ids.besides(&record.id);
         record
     }
 }

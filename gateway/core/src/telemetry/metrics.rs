@@ -1,8 +1,8 @@
 //! The gateway's Prometheus metrics.
 //!
-//! Every label has a bounded set of values: routes, statuses and results are closed sets, nodes are members, and a
-//! model becomes a label only once the cluster is known to have it. Counting takes only a read lock, to look up the
-//! model.
+//! Every label has a bounded set of values: routes, statuses and results are closed sets, nodes are members, keys are
+//! those of the key ring, and a model becomes a label only once the cluster is known to have it. Counting takes only a
+//! read lock, to look up the model.
 
 mod attempts;
 mod cluster;
@@ -10,9 +10,11 @@ mod diagnostics;
 mod disks;
 mod http;
 mod inferences;
+mod keys;
 mod links;
 mod membership;
 mod plain;
+mod process;
 mod requests;
 mod trust;
 
@@ -43,6 +45,7 @@ pub use requests::RequestCounts;
 use crate::{
     admission::{capacity::CapacityGauges, rejections},
     cluster::{GatewayLoad, MembershipReport, TrustReport},
+    telemetry::recent::RequestOutcome,
 };
 
 /// The media type of [`Metrics::text`].
@@ -57,6 +60,7 @@ pub struct Metrics {
     http: Arc<http::Requests>,
     inferences: Arc<inferences::Inferences>,
     requests: Arc<requests::ModelRequests>,
+    pub(crate) keys: keys::KeyRequests,
     /// Verdicts and scores, and the warnings about them.
     pub quality: quality::Quality,
     pub capacity: CapacityGauges,
@@ -120,6 +124,7 @@ impl Default for Metrics {
             http,
             inferences,
             requests,
+            keys: keys::KeyRequests::default(),
             quality,
             capacity,
             attempts,
@@ -169,9 +174,34 @@ impl Metrics {
         self.requests.count(model, route, status, exists);
     }
 
-    /// Returns this gateway's load, for the web UI of any gateway.
+    /// Like [`Self::responded`], but also counts a rejection for [`Self::model_rejections`].
+    #[inline]
+    pub fn count_response(
+        &self,
+        model: &str,
+        route: &'static str,
+        outcome: &RequestOutcome<'_>,
+        exists: impl FnOnce() -> bool,
+    ) {
+        self.responded(model, route, outcome.status, exists);
+        if outcome.status >= 400 {
+            self.requests.count_unsuccessful(model, route, outcome.result());
+        }
+    }
+
+    /// Returns each model's numbers of rate-limited requests, and of all other rejected ones, since the start.
+    pub fn model_rejections(&self) -> Vec<(String, (u64, u64))> {
+        self.requests.rejections()
+    }
+
+    /// Returns this gateway's load, for the web UI of any gateway. The counters know nothing of the last minute.
     pub fn load(&self) -> GatewayLoad {
+        let (limited, rejected) = self.keys.unsuccessful.rejections();
         GatewayLoad {
+            limited: Some(limited),
+            rejected: Some(rejected),
+            limited_now: None,
+            rejected_now: None,
             inferences: self.attempts.get().saturating_sub(self.failovers.get()),
             in_flight: self.capacity.in_flight.get(),
         }
@@ -229,6 +259,7 @@ impl Metrics {
         let models_ready = models.iter().filter(|model| model.state == ModelState::Ready).count();
         scrape.register_collector(Box::new(diagnostics::Snapshot { diagnostics, models_ready }));
         scrape.register_collector(Box::new(cluster::Snapshot::new(members, models_ready)));
+        process::register(&mut scrape);
         let mut out = String::new();
         let written = text::encode_registry(&mut out, &self.registry)
             .and_then(|()| text::encode_registry(&mut out, &scrape))
@@ -316,6 +347,10 @@ mod tests {
             "lineside_http_request_duration_seconds_bucket{le=\"+Inf\",route=\"infer\"} 3",
             "lineside_infer_requests_total{model=\"add\",result=\"ok\"} 1",
             "lineside_infer_requests_total{model=\"unknown\",result=\"MODEL_NOT_FOUND\"} 1",
+            "lineside_infer_duration_seconds_bucket{le=\"0.001536\",model=\"add\"} 0",
+            "lineside_infer_duration_seconds_bucket{le=\"0.002048\",model=\"add\"} 1",
+            "lineside_infer_duration_seconds_bucket{le=\"+Inf\",model=\"add\"} 1",
+            "lineside_infer_duration_seconds_sum{model=\"add\"} 0.002",
             "lineside_infer_pending{model=\"add\"} 1",
             "lineside_infer_seconds_total{model=\"add\"} 0.002",
             "lineside_infer_queue_seconds_total{model=\"add\"} 0.00025",

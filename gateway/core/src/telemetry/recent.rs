@@ -3,6 +3,7 @@
 //! A busy gateway serves thousands of requests a second, too many to read, so successful ones are sampled. Each
 //! [`RequestKind`] has its own list, and a full list evicts a record of its most frequent cause.
 
+mod ids;
 mod record;
 
 use std::{
@@ -20,6 +21,7 @@ use bytes::Bytes;
 
 #[expect(deprecated, reason = "released programs import it from here")]
 pub use super::compat::Record;
+pub use ids::ClientIds;
 pub use record::{RequestClient, RequestKind, RequestOutcome, RequestRecord};
 
 /// A shorter request is never slow.
@@ -154,10 +156,11 @@ impl Recent {
     pub fn push(&self, record: RequestRecord) {
         let mut lists = self.lists();
         lists.latest = record.at.max(lists.latest + 1);
+        let is_slow = lists.is_slow(&record);
         let kind = match record.kind {
             // A released `Record` has no kind.
             RequestKind::Ok if record.status >= 400 => RequestKind::Failed,
-            RequestKind::Ok if lists.is_slow(&record) => RequestKind::Slow,
+            RequestKind::Ok if is_slow => RequestKind::Slow,
             kind => kind,
         };
         // A client can invent any number of models, and be rejected for each.
@@ -167,8 +170,9 @@ impl Recent {
             .as_ref()
             .and_then(|failed| failed.first())
             .map(|first| (first.node, first.outcome));
-        let cause = hash_of((&record.client, record.code, model, failure));
-        let record = RequestRecord { number: lists.latest, kind, ..record };
+        let cause = hash_of((&record.client, record.code, model, failure, is_slow));
+        let kinds = kind.with_others(is_slow, record.attempts);
+        let record = RequestRecord { number: lists.latest, kind, kinds, ..record };
         let list = &mut lists.by_kind[kind as usize];
         list.push_front((cause, record));
         if list.len() > RECORDS_MAX {
@@ -269,6 +273,22 @@ mod tests {
         };
         assert_eq!([1, 1, 99, 100].map(|ms| is_slow("add", ms)), [false, false, false, true]);
         assert_eq!([2000, 2000, 5000, 6000].map(|ms| is_slow("talk", ms)), [true, false, false, true]);
+    }
+
+    #[test]
+    fn a_request_has_every_kind_that_applies() {
+        use RequestKind::{Failed, Rejected, Retried, Slow};
+        let kinds = |kind, status, attempts, total_us| {
+            let recent = Recent::default();
+            recent.push(RequestRecord { kind, attempts, total_us, ..record(0, status) });
+            <[_; 2]>::from(recent.since(0)).concat().remove(0).kinds
+        };
+        assert_eq!(kinds(RequestKind::Ok, 200, 1, 9), [RequestKind::Ok]);
+        assert_eq!(kinds(RequestKind::Ok, 200, 1, FIRST_SLOW_US), [Slow]);
+        assert_eq!(kinds(Retried, 200, 2, FIRST_SLOW_US), [Slow, Retried]);
+        assert_eq!(kinds(Failed, 502, 1, 9), [Failed]);
+        assert_eq!(kinds(Failed, 504, 3, FIRST_SLOW_US), [Slow, Retried, Failed]);
+        assert_eq!(kinds(Rejected, 503, 2, 9), [Retried, Rejected]);
     }
 
     #[test]

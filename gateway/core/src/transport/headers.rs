@@ -57,13 +57,41 @@ impl OptionalHeaders for HeaderMap {
 
 /// Returns the client's request id, or a new one if it is missing or unsafe to log.
 pub fn request_id(headers: &HeaderMap) -> HeaderValue {
-    let safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@".contains(byte);
-    headers
-        .first(&REQUEST_ID)
-        .filter(|id| !id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX && id.as_bytes().iter().all(safe))
+    request_ids(headers).0
+}
+
+/// Returns [`request_id`] and [`replaced_request_id`], with a single lookup.
+pub fn request_ids(headers: &HeaderMap) -> (HeaderValue, Option<String>) {
+    match headers.first(&REQUEST_ID) {
         // Copied: a clone would keep the connection's read buffer.
-        .and_then(|id| HeaderValue::from_bytes(id.as_bytes()).ok())
-        .unwrap_or_else(new_request_id)
+        Some(id) if is_safe_id(id) => {
+            (HeaderValue::from_bytes(id.as_bytes()).unwrap_or_else(|_| new_request_id()), None)
+        }
+        Some(_) => (new_request_id(), replaced_request_id(headers)),
+        None => (new_request_id(), None),
+    }
+}
+
+/// Returns the client's request id as text, if [`request_id`] replaces it.
+pub fn replaced_request_id(headers: &HeaderMap) -> Option<String> {
+    let id = headers.first(&REQUEST_ID).filter(|id| !is_safe_id(id))?;
+    Some(shown_id(&String::from_utf8_lossy(id.as_bytes())))
+}
+
+/// Truncates a long id from a client, and marks it with an ellipsis.
+pub(crate) fn shown_id(id: &str) -> String {
+    /// Long enough to tell any two real ids apart.
+    const BYTES_MAX: usize = 256;
+    if id.len() <= BYTES_MAX {
+        id.to_owned()
+    } else {
+        format!("{}…", &id[..id.floor_char_boundary(BYTES_MAX)])
+    }
+}
+
+fn is_safe_id(id: &HeaderValue) -> bool {
+    let safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@".contains(byte);
+    !id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX && id.as_bytes().iter().all(safe)
 }
 
 /// 128 random bits as hexadecimal digits.

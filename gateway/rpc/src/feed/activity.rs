@@ -15,12 +15,12 @@ use tokio::time::Instant;
 pub(crate) const TICK: Duration = Duration::from_secs(10);
 
 /// The number of readings to keep, so that the oldest is a minute old.
-const READINGS: usize = 7;
+pub(super) const READINGS: usize = 7;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The number of minutes to report, including the current one.
-const MINUTES: usize = 60;
+pub(super) const MINUTES: usize = 60;
 
 /// The last hour of every model.
 #[derive(Default)]
@@ -47,8 +47,8 @@ struct Minute {
 }
 
 impl Activity {
-    /// Records a reading of the counters.
-    pub(crate) fn tick(&mut self, totals: Vec<(ModelName, Totals)>, now: Instant) {
+    /// Records a reading of the counters, and returns whether it ends a minute.
+    pub(crate) fn tick(&mut self, totals: Vec<(ModelName, Totals)>, now: Instant) -> bool {
         let minute = *self.minute.get_or_insert(now);
         let is_over = minute + MINUTE <= now;
         if is_over {
@@ -68,6 +68,7 @@ impl Activity {
                 history.readings.pop_front();
             }
         }
+        is_over
     }
 
     /// Returns the activity of the models used in the last hour, sorted by name. `totals` are the current counters.
@@ -94,7 +95,12 @@ impl History {
             *verdicts.entry(verdict.clone()).or_default() += count;
         }
         let start = Totals::default();
-        let minute_ago = self.readings.front().map_or(&start, |(_, totals)| totals);
+        // Until the first reading is a minute old, what it has counted belongs to the last minute too.
+        let minute_ago = self
+            .readings
+            .front()
+            .filter(|_| self.readings.len() == READINGS)
+            .map_or(&start, |(_, totals)| totals);
         // The last reading may be too recent for a meaningful rate, so use the one before it.
         let recent = self.readings.iter().rev().nth(1).or(self.readings.front());
         let (since, calls) = recent.map_or((TICK, totals.calls), |(at, before)| {
@@ -107,7 +113,7 @@ impl History {
             rate: f64::from(calls) / since.max(Duration::from_secs(1)).as_secs_f64(),
             calls_now: totals.calls.wrapping_sub(minute_ago.calls),
             failed_now: totals.failed.wrapping_sub(minute_ago.failed),
-            p99_us: p99(&minute_ago.times, &totals.times),
+            p99_us: percentile(99, &minute_ago.times, &totals.times),
             verdicts,
         }
     }
@@ -127,14 +133,14 @@ impl Minute {
     }
 }
 
-/// Returns the p99 latency between two readings in microseconds, or 0 if there were no responses.
-fn p99(before: &[u32; STEPS], after: &[u32; STEPS]) -> u64 {
+/// Returns a percentile of the latency between two readings in microseconds, or 0 if there were no responses.
+pub(super) fn percentile(percent: u64, before: &[u32; STEPS], after: &[u32; STEPS]) -> u64 {
     let counts = || after.iter().zip(before).map(|(after, before)| u64::from(after.wrapping_sub(*before)));
     let all: u64 = counts().sum();
     let mut slower = all;
     let found = counts().position(|count| {
         slower -= count;
-        slower * 100 <= all
+        slower * 100 <= all * (100 - percent)
     });
     found.filter(|_| all > 0).map_or(0, longest)
 }
@@ -185,14 +191,24 @@ mod tests {
     }
 
     #[test]
+    fn the_first_calls_of_a_model_are_recent_for_a_minute() {
+        let (mut activity, start) = (Activity::default(), Instant::now());
+        for tick in 0..8 {
+            activity.tick(totals(5, 0), start + TICK * tick);
+            let weld = only(activity.report(totals(5, 0), start + TICK * tick));
+            assert_eq!(weld.calls_now, if tick < 6 { 5 } else { 0 });
+        }
+    }
+
+    #[test]
     fn one_slow_call_of_a_hundred_does_not_make_the_99th_percentile() {
         let before = [0; STEPS];
         let mut after = before;
-        assert_eq!(p99(&before, &after), 0);
+        assert_eq!(percentile(99, &before, &after), 0);
         after[10] = 99;
         after[40] = 1;
-        assert_eq!(p99(&before, &after), longest(10));
+        assert_eq!(percentile(99, &before, &after), longest(10));
         after[40] = 2;
-        assert_eq!(p99(&before, &after), longest(40));
+        assert_eq!(percentile(99, &before, &after), longest(40));
     }
 }

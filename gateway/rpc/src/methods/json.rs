@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -19,13 +19,14 @@ use lineside_gateway_core::{
     endpoints,
     errors::{Rejection, has_run},
     flight::Flight,
+    gateway::shared::Shared,
     inference::{Envelope, IgnoredFields, Inference},
     request_context::RequestContext,
-    request_log::LoggedRequest,
+    request_log::{CountedCall, LoggedRequest},
     transport::{base_url::BaseUrl, body::Reservation, headers, response::HttpResponse, upload::UploadTimes},
     worker_pool,
 };
-use lineside_wire::{CallContext, Fault, FaultCode};
+use lineside_wire::{CallContext, Fault, FaultCode, method};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ use super::{
 };
 use crate::{
     discover,
-    jsonrpc::{self, Body, Call, Id, Outcome},
+    jsonrpc::{self, Body, Call, Document, Id, Outcome},
     services::Shard,
     socket::{Out, Outbox},
     stations::request_part,
@@ -56,24 +57,43 @@ pub fn answer<'a>(
     ctx: &'a mut RequestContext<'_>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (bytes, reservation) = ctx.json().await?;
-        let _permit = ctx.enter()?;
-        let body = Body::read(bytes).await;
+        let counted = CountedCall::new(&shard.shared, Some(ctx.caller));
+        let read = async {
+            let (bytes, reservation) = ctx.json().await?;
+            let (permit, affinity) = (ctx.enter()?, headers::affinity(&ctx.head.headers)?);
+            Ok::<_, Rejection>((Body::read(bytes).await, reservation, permit, affinity))
+        };
+        let (body, reservation, _permit, affinity) = match read.await {
+            Ok(read) => read,
+            Err(rejection) => {
+                counted.end(&(&rejection).into());
+                return Err(rejection);
+            }
+        };
+        // From here on, the calls count in the request's place.
+        counted.discard();
         let document = body.document();
+        count_invalid(&shard.shared, Some(ctx.caller), &document);
         let entries = document.entries().len();
         let in_batch = (entries > 1).then(|| ctx.caller.in_batch(1));
         let caller = in_batch.as_ref().unwrap_or(ctx.caller);
         let mut context = RpcContext::new(shard, caller, Wire::Http, ctx.arrived(), entries);
         context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
         (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
-        context.affinity = headers::affinity(&ctx.head.headers)?;
+        context.affinity = affinity;
+        context.replaced_id = headers::replaced_request_id(&ctx.head.headers);
         context.upload = ctx.upload();
         context.headers = Some(&ctx.head.headers);
         context.query = ctx.head.uri.query().unwrap_or_default();
         // The HTTP request's rate limit charge and permit cover its first call.
         context.is_admitted = AtomicBool::new(true);
         let retry_after = || shard.shared.limits.retry_after(caller);
-        let encoded = document.answer_limited(|call| context.call(call), retry_after).await;
+        let encoded = document
+            .answer_limited(
+                |call| count_call(&shard.shared, Some(caller), call, |call| context.call(call)),
+                retry_after,
+            )
+            .await;
         // Release the request's memory first, so that the response can reserve it.
         drop((body, reservation));
         let mut response = match encoded {
@@ -92,6 +112,31 @@ pub fn answer<'a>(
     })
 }
 
+/// Counts the entries of a document that are not calls. A document that is invalid as a whole counts once.
+pub(crate) fn count_invalid(shared: &Shared, caller: Option<&Caller>, document: &Document<'_>) {
+    if let Document::Refused(fault) = document {
+        shared.count_request(caller, &fault.into());
+    }
+    for (fault, _) in document.entries().iter().filter_map(|entry| entry.as_ref().err()) {
+        shared.count_request(caller, &fault.into());
+    }
+}
+
+/// Runs a call, and counts it for its API key unless it is a health check.
+pub(crate) async fn count_call<'a, R: Future<Output = Outcome>>(
+    shared: &Arc<Shared>,
+    caller: Option<&Caller>,
+    call: Call<'a>,
+    run: impl FnOnce(Call<'a>) -> R,
+) -> Outcome {
+    let counted = (call.method != method::HEALTH).then(|| CountedCall::new(shared, caller));
+    let outcome = run(call).await;
+    if let Some(counted) = counted {
+        counted.end_as(outcome.as_ref());
+    }
+    outcome
+}
+
 /// The state that the calls of one HTTP request or WebSocket message share.
 pub(crate) struct RpcContext<'a> {
     pub shard: &'a Shard,
@@ -101,6 +146,8 @@ pub(crate) struct RpcContext<'a> {
     upload: UploadTimes,
     /// The `X-Request-Id` of the request, or of the WebSocket handshake.
     pub id: String,
+    /// The client's own `X-Request-Id`, if `id` replaces it.
+    pub replaced_id: Option<String>,
     /// Whether each inference has an id and a span of its own. A single call has those of its request.
     is_one_of_many: bool,
     /// The timeout from the request headers.
@@ -143,6 +190,7 @@ impl<'a> RpcContext<'a> {
             arrived,
             upload: UploadTimes::default(),
             id: String::new(),
+            replaced_id: None,
             is_one_of_many: wire == Wire::Socket || entries > 1,
             timeout: None,
             traceparent: None,
@@ -297,11 +345,17 @@ impl RpcContext<'_> {
     }
 
     pub(crate) fn logged(&self, call: &Call<'_>) -> LoggedRequest {
-        let call_id = call.id.map_or("", |id| id.get()).trim_matches('"');
-        let call_id: String = call_id.chars().take(ID_CHARS_MAX).collect();
+        let json = call.id.map(RawValue::get);
+        let call_id = json.unwrap_or_default().trim_matches('"');
+        let call_id = call_id.char_indices().nth(ID_CHARS_MAX).map_or(call_id, |(end, _)| &call_id[..end]);
         let route = if self.wire == Wire::Socket { endpoints::RPC_SOCKET } else { endpoints::RPC };
         let id = if self.is_one_of_many { format!("{}/{call_id}", self.id) } else { self.id.clone() };
-        LoggedRequest::new(id, route, self.arrived).by(self.caller)
+        let mut logged = LoggedRequest::new(id, route, self.arrived)
+            .with_ids(self.replaced_id.clone(), self.traceparent.as_deref());
+        logged.ids.call = json.filter(|json| *json != "null").and_then(|json| {
+            if json.starts_with('"') { serde_json::from_str(json).ok() } else { Some(json.to_owned()) }
+        });
+        logged.by(self.caller)
     }
 
     fn end_logged(&self, logged: LoggedRequest, outcome: Outcome) -> Outcome {
@@ -317,6 +371,7 @@ impl RpcContext<'_> {
         extra: &Extra,
     ) -> Inference<'_> {
         let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
+        logged.ids.set_trace(traceparent.as_deref());
         let traceparent =
             if self.is_one_of_many { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
         let envelope = Envelope {
@@ -352,14 +407,15 @@ impl RpcContext<'_> {
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         let (request, id, wants) = request.into_parts();
+        logged.ids.body = id;
         let outcome = self.inference(call, logged, &extra).infer(request).await;
         let Inferred { reply, room: mut reservation, flight, .. } =
             outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
         drop(input_reservation);
         let json_bytes = reply.payload.len().saturating_mul(oip::JSON_TIMES);
-        let write = move || {
-            let json = oip::write(reply, id.as_deref(), &wants)?.json;
+        let write = move |id: Option<&str>| {
+            let json = oip::write(reply, id, &wants)?.json;
             reservation.grow(json.len()).map_err(has_run)?;
             let json = String::from_utf8(json).map_err(|error| encoding_fault(&error))?;
             Ok::<_, Fault>((
@@ -367,7 +423,11 @@ impl RpcContext<'_> {
                 reservation,
             ))
         };
-        let (json, reservation) = worker_pool::run(json_bytes, write).await?;
+        // The worker owns what it reads, and the record needs the id afterwards.
+        let id = logged.ids.body.take();
+        let (written, id) = worker_pool::run(json_bytes, move || (write(id.as_deref()), id)).await;
+        logged.ids.body = id;
+        let (json, reservation) = written?;
         match items {
             Some((outbox, id)) => stream(outbox, id, json, reservation).await,
             None => self.hold_raw(json, reservation),

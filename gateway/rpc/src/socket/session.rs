@@ -61,6 +61,8 @@ pub(super) struct SocketClient {
     pub(super) shard: Arc<Shard>,
     /// The `X-Request-Id` of the handshake.
     pub(super) id: String,
+    /// The client's own `X-Request-Id`, if `id` replaces it.
+    pub(super) replaced_id: Option<String>,
     pub(super) origin: Origin,
     /// The headers that identify the caller and its proxy.
     pub(super) auth_headers: HeaderMap,
@@ -129,13 +131,22 @@ impl Session {
         (context.timeout, context.traceparent, context.affinity) =
             (*timeout, traceparent.clone(), affinity.clone());
         context.id.clone_from(&self.client.id);
+        context.replaced_id.clone_from(&self.client.replaced_id);
         context.items = Some(self.outbox.clone());
-        let logged = || LoggedRequest::new(context.id.clone(), endpoints::RPC_SOCKET, context.arrived);
+        let logged = || {
+            LoggedRequest::new(context.id.clone(), endpoints::RPC_SOCKET, context.arrived)
+                .with_ids(context.replaced_id.clone(), traceparent.as_deref())
+        };
         let limit_fault = shard.admit(&caller, Cost::of_bytes(bytes), logged).err();
         let watches = Mutex::default();
         let retry_after = || shard.shared.limits.retry_after(&caller);
+        methods::json::count_invalid(&shard.shared, Some(&caller), &document);
+        let run = |call| self.call(&context, limit_fault.as_ref(), &watches, call);
         let response = document
-            .answer_limited(|call| self.call(&context, limit_fault.as_ref(), &watches, call), retry_after)
+            .answer_limited(
+                |call| methods::json::count_call(&shard.shared, Some(&caller), call, run),
+                retry_after,
+            )
             .await;
         // Release the message's memory first, so that the response can reserve it.
         drop((body, reservation));
@@ -164,7 +175,10 @@ impl Session {
     }
 
     async fn reject(&self, document: Document<'_>, fault: &Fault) {
-        if let Some(json) = document.answer(|_| ready(Err(fault.clone()))).await {
+        let shared = &self.client.shard.shared;
+        methods::json::count_invalid(shared, None, &document);
+        let reject = |call| methods::json::count_call(shared, None, call, |_| ready(Err(fault.clone())));
+        if let Some(json) = document.answer(reject).await {
             // Fails only if the connection has closed.
             drop(self.outbox.send(Out::Text(json, None)).await);
         }

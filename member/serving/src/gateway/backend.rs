@@ -17,9 +17,9 @@ use lineside_balancer::{
 };
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_gateway::{
-    Administration, Change, Check, GatewayLoad, InferenceBackend, Invitation, JobBackend, LogControl,
-    Membership, MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
-    management::Management,
+    Administration, Change, Check, GatewayLoad, GatewayReport, InferenceBackend, Invitation, JobBackend,
+    LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry,
+    TrustReport, management::Management,
 };
 use lineside_member_control::{
     authority::trust_metrics::TrustMetrics,
@@ -258,6 +258,11 @@ impl Telemetry for ClusterBackend {
     }
 
     fn gateway_loads(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayLoad)>> {
+        let reports = self.gateway_reports(deadline);
+        Box::pin(async move { reports.await.into_iter().map(|(node, report)| (node, report.base)).collect() })
+    }
+
+    fn gateway_reports(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayReport)>> {
         Box::pin(async move {
             let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
             let loads = self.ask_all(&others, lineside_certs::roles::GATEWAY_LOAD, &Empty {}, deadline).await;

@@ -151,7 +151,7 @@ impl Service for MemberService {
                 self.serve_stations(call)
             }
             roles::GATEWAY_LOAD => match self.gateway.get() {
-                Some(gateway) => respond(call, &gateway.shared().metrics.load()),
+                Some(gateway) => respond(call, &gateway.report()),
                 None => self.serve_gateway_method(call),
             },
             method::GATEWAY_ACTIVITY

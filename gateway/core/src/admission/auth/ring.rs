@@ -1,16 +1,20 @@
 //! The current API keys, and the verification of a presented key.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use lineside_certs::WholeApiKey;
 use lineside_wire::{ApiKey, KeyLimit};
 
-use crate::admission::limit::Limiter;
+use crate::admission::{limit::Limiter, results::ResultCounters};
 
 /// Every key of the cluster, by its id.
 #[derive(Default)]
 pub struct KeyRing {
-    by_id: HashMap<[u8; 8], Entry>,
+    /// Among a few keys, a search is cheaper than a hash.
+    by_id: BTreeMap<[u8; 8], Entry>,
     /// The limiters of keys that have their own limit. Keys with equal limits share a limiter, with a bucket each.
     own: HashMap<KeyLimit, Arc<Limiter>>,
 }
@@ -18,10 +22,11 @@ pub struct KeyRing {
 struct Entry {
     key: Arc<ApiKey>,
     own: Option<(KeyLimit, Arc<Limiter>)>,
+    requests: Arc<ResultCounters>,
 }
 
 impl KeyRing {
-    /// Creates a ring with these keys and their limits. Limiters that `before` already has keep their state.
+    /// Creates a ring with these keys and their limits. Limiters and counters of `before` keep their state.
     pub fn new(keys: impl IntoIterator<Item = (ApiKey, Option<KeyLimit>)>, before: &Self) -> Self {
         let mut ring = Self::default();
         for (key, limit) in keys {
@@ -30,7 +35,8 @@ impl KeyRing {
                     || before.own.get(&limit).cloned().unwrap_or_else(|| Limiter::for_key(limit).into());
                 (limit, Arc::clone(ring.own.entry(limit).or_insert_with(new)))
             });
-            ring.by_id.insert(*key.id, Entry { key: Arc::new(key), own });
+            let requests = before.requests(*key.id).cloned().unwrap_or_default();
+            ring.by_id.insert(*key.id, Entry { key: Arc::new(key), own, requests });
         }
         ring
     }
@@ -65,6 +71,16 @@ impl KeyRing {
 
     pub(crate) fn limiters(&self) -> impl Iterator<Item = &Limiter> {
         self.own.values().map(Arc::as_ref)
+    }
+
+    /// Returns the request counters of the key with this id.
+    pub(crate) fn requests(&self, id: [u8; 8]) -> Option<&Arc<ResultCounters>> {
+        self.by_id.get(&id).map(|entry| &entry.requests)
+    }
+
+    /// Returns the id and the request counters of every key.
+    pub(crate) fn all_requests(&self) -> impl Iterator<Item = ([u8; 8], &Arc<ResultCounters>)> {
+        self.by_id.iter().map(|(id, entry)| (*id, &entry.requests))
     }
 
     pub fn forget_idle(&self) {

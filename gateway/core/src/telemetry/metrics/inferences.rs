@@ -8,7 +8,7 @@ use std::{
     fmt,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -16,7 +16,7 @@ use std::{
 use lineside_wire::{FaultCode, ModelName, ModelVersion, RunReport};
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
+    encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
@@ -58,7 +58,7 @@ impl Outcome<'_> {
 
 /// A latency histogram with four buckets per doubling, from 64 µs to over a minute.
 #[derive(Debug)]
-struct LatencyHistogram([AtomicU32; STEPS]);
+struct LatencyHistogram([AtomicU64; STEPS]);
 
 /// The number of buckets in a latency histogram.
 pub const STEPS: usize = 84;
@@ -68,13 +68,23 @@ const LATENCY_LOG2_MIN: u32 = 6;
 
 impl Default for LatencyHistogram {
     fn default() -> Self {
-        Self([const { AtomicU32::new(0) }; STEPS])
+        Self([const { AtomicU64::new(0) }; STEPS])
     }
 }
 
 impl LatencyHistogram {
     fn count(&self, us: u64) {
         self.0[step(us)].fetch_add(1, Relaxed);
+    }
+
+    /// Returns the exported buckets, two per doubling: each one's upper bound in seconds, and its count.
+    fn exported(&self) -> [(f64, u64); STEPS / 2] {
+        std::array::from_fn(|at| {
+            let (lower, upper) = (2 * at, 2 * at + 1);
+            // The last step also counts all longer times.
+            let bound = if upper == STEPS - 1 { f64::INFINITY } else { longest(upper) as f64 / 1e6 };
+            (bound, self.0[lower].load(Relaxed) + self.0[upper].load(Relaxed))
+        })
     }
 }
 
@@ -168,7 +178,7 @@ impl ModelCounters {
         Totals {
             calls: of(succeeded).wrapping_add(failed),
             failed,
-            times: self.times.0.each_ref().map(|count| count.load(Relaxed)),
+            times: self.times.0.each_ref().map(of),
             verdicts: self.verdicts.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
@@ -292,6 +302,21 @@ impl Collector for Inferences {
                 let seconds = Duration::from_micros(of(counted).load(Relaxed)).as_secs_f64();
                 ConstCounter::new(seconds).encode(family.encode_family(&[("model", model.as_str())])?)?;
             }
+        }
+        let help = "Latency of successful inferences at the gateway";
+        let mut family = encoder.encode_descriptor(
+            "lineside_infer_duration_seconds",
+            help,
+            None,
+            MetricType::Histogram,
+        )?;
+        for (name, model) in &known {
+            let buckets = model.times.exported();
+            let total = buckets.iter().map(|(_, count)| count).sum();
+            let sum = Duration::from_micros(model.total_us.load(Relaxed)).as_secs_f64();
+            let labels = [("model", name.as_str())];
+            let mut metric = family.encode_family(&labels)?;
+            metric.encode_histogram::<NoLabelSet>(sum, total, &buckets, None)?;
         }
         let help = "Verdicts of images, texts and table rows, for each model's latest 32 pairs of version and verdict";
         let mut family = encoder.encode_descriptor("lineside_verdicts", help, None, MetricType::Counter)?;

@@ -17,6 +17,7 @@ use prometheus_client::{
 };
 
 use super::inferences::MODELS_MAX;
+use crate::admission::results::{RequestResult, ResultCounters};
 
 /// The requests for one model on one route since the gateway started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +45,8 @@ struct RouteCounters {
     denied: AtomicU64,
     failed: AtomicU64,
     last_status: AtomicU16,
+    /// The unsuccessful requests again, since the released results do not tell 429 from 403, or `BUSY` from a failure.
+    unsuccessful: ResultCounters,
 }
 
 impl RouteCounters {
@@ -90,6 +93,24 @@ impl ModelRequests {
             routes.len() - 1
         });
         routes[at].count(status);
+    }
+
+    /// Counts the result of an unsuccessful request, if [`Self::count`] has counted it.
+    pub(super) fn count_unsuccessful(&self, model: &str, route: &str, result: RequestResult) {
+        let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(counters) = models.get(model).into_iter().flatten().find(|own| own.route == route) {
+            counters.unsuccessful.count(result);
+        }
+    }
+
+    /// Returns every model's [`ResultCounters::rejections`], over all its routes.
+    pub(super) fn rejections(&self) -> Vec<(String, (u64, u64))> {
+        let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let sums = models.iter().map(|(name, routes)| {
+            let counts = routes.iter().map(|route| route.unsuccessful.rejections());
+            (name.clone(), counts.fold((0, 0), |sum, own| (sum.0 + own.0, sum.1 + own.1)))
+        });
+        sums.collect()
     }
 
     /// Returns the counters of every model.

@@ -10,7 +10,10 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
-    admission::auth::{Caller, Who},
+    admission::{
+        auth::{Caller, Who},
+        results::RequestResult,
+    },
     errors::{self, Rejection},
     flight::{Flight, attempts::FailedAttempts, source::Source},
     telemetry::metrics::CLIENT_GONE,
@@ -49,6 +52,17 @@ impl RequestKind {
             _ if outcome.code == Some(FaultCode::Busy.name()) => Self::Rejected,
             _ => Self::Failed,
         }
+    }
+
+    /// Returns every kind that applies to a request of this kind.
+    pub(super) fn with_others(self, is_slow: bool, attempts: u8) -> Vec<Self> {
+        let mut kinds = Vec::new();
+        kinds.extend(is_slow.then_some(Self::Slow));
+        kinds.extend((attempts > 1).then_some(Self::Retried));
+        if !kinds.contains(&self) {
+            kinds.push(self);
+        }
+        kinds
     }
 }
 
@@ -95,6 +109,9 @@ pub struct RequestRecord {
     pub number: u64,
     /// The request's `X-Request-Id`, followed by the message's id on a connection that carries many.
     pub id: String,
+    /// The other ids that the client gave the request. A long one is truncated, and ends with an ellipsis.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_ids: Vec<String>,
     /// When the request finished, in milliseconds since 1970.
     pub at: u64,
     /// The request's route, as the metrics name it.
@@ -110,6 +127,8 @@ pub struct RequestRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<RequestClient>,
     pub kind: RequestKind,
+    /// Every kind that applies: a request can be slow or retried, whatever its outcome.
+    pub kinds: Vec<RequestKind>,
     /// The rate limit that rejected the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<&'static str>,
@@ -148,6 +167,7 @@ impl RequestRecord {
         flight: Option<&Flight>,
         outcome: &RequestOutcome<'_>,
     ) -> Self {
+        let (kind, attempts) = (RequestKind::of(outcome, flight), flight.map_or(0, |flight| flight.attempts));
         Self {
             id,
             at: now_ms,
@@ -156,14 +176,15 @@ impl RequestRecord {
             node: flight.and_then(|flight| flight.node),
             source: flight.and_then(|flight| flight.source.clone()),
             verdict: flight.and_then(|flight| flight.verdict),
-            attempts: flight.map_or(0, |flight| flight.attempts),
+            attempts,
             queue_us: flight.map_or(0, |flight| flight.queue_us),
             run_us: flight.map_or(0, |flight| flight.run_us),
             total_us: u64::try_from(arrived.elapsed().as_micros()).unwrap_or(u64::MAX),
             status: outcome.status,
             code: outcome.code,
             message: outcome.message.map(|message| message.chars().take(MESSAGE_CHARS_MAX).collect()),
-            kind: RequestKind::of(outcome, flight),
+            kind,
+            kinds: kind.with_others(false, attempts),
             failed_attempts: flight.and_then(|flight| flight.failed_attempts.clone()),
             link_us: flight.map_or(0, |flight| flight.link_us),
             transfer_us: flight.map_or(0, |flight| flight.transfer_us),
@@ -182,6 +203,17 @@ pub struct RequestOutcome<'a> {
 impl RequestOutcome<'_> {
     pub const fn well(status: StatusCode) -> Self {
         Self { status: status.as_u16(), code: None, message: None }
+    }
+
+    #[inline]
+    pub(crate) fn result(&self) -> RequestResult {
+        match self.status {
+            ..=399 => RequestResult::Ok,
+            429 => RequestResult::Limited,
+            401 | 403 => RequestResult::Denied,
+            _ if RequestKind::of(self, None) == RequestKind::Rejected => RequestResult::Rejected,
+            _ => RequestResult::Failed,
+        }
     }
 }
 

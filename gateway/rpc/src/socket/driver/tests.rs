@@ -70,6 +70,7 @@ async fn connect(serving: &mut JoinSet<()>) -> WebSocketStream<DuplexStream> {
     let socket_client = SocketClient {
         shard: Shard::new(Arc::new(Empty), services, CancellationToken::new()),
         id: String::new(),
+        replaced_id: None,
         origin,
         auth_headers: http::HeaderMap::new(),
         timeout: None,
