@@ -29,8 +29,8 @@ const MODULES: &str = "<!-- modules -->";
 /// The modules that a browser fetches only for its own language.
 const TRANSLATIONS: [&str; 2] = ["de.js", "zh.js"];
 
-/// The name prefix of the modules that are fetched only when an engineer opens the setup.
-const ON_DEMAND: &str = "setup";
+/// The name prefixes of the modules that are fetched only when their view is opened.
+const ON_DEMAND: [&str; 2] = ["setup", "keys"];
 
 /// Makes the UI warn that its timings come from an unoptimised binary.
 const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
@@ -214,7 +214,8 @@ fn modules() -> String {
     let names = FILES
         .iter()
         .filter(|(name, media, _)| {
-            *media == SCRIPT && !TRANSLATIONS.contains(name) && !name.starts_with(ON_DEMAND)
+            let is_on_demand = ON_DEMAND.iter().any(|prefix| name.starts_with(prefix));
+            *media == SCRIPT && !TRANSLATIONS.contains(name) && !is_on_demand
         })
         .map(|(name, ..)| name);
     names.map(|name| format!("<link rel=\"modulepreload\" href=\"page/{name}\">\n")).collect()
@@ -263,7 +264,8 @@ mod tests {
                 CACHE[at].get().expect("it was asked for").gzipped.len()
             })
             .collect();
-        let (first, setup) = (imported_by("main.js"), imported_by("setup.js"));
+        let first = imported_by("main.js");
+        let on_demand = ["setup.js", "keys.js"].map(imported_by).concat();
         let (translations, mut common): (Vec<_>, Vec<_>) =
             FILES.iter().zip(sizes).partition(|((name, ..), _)| TRANSLATIONS.contains(name));
         common.retain(|((name, media, _), _)| *media != SCRIPT || first.contains(name));
@@ -275,7 +277,7 @@ mod tests {
             let text = std::str::from_utf8(contents).expect("a text");
             let is_named = page.contains(&format!("\"page/{name}\""));
             assert!(media != SCRIPT || is_named == first.contains(&name), "{name}");
-            let is_used = is_named || setup.contains(&name) || TRANSLATIONS.contains(&name);
+            let is_used = is_named || on_demand.contains(&name) || TRANSLATIONS.contains(&name);
             assert!(media != SCRIPT || is_used, "nothing imports {name}");
             assert!(!text.contains("https://") && !text.contains("//cdn"), "{name} names another host");
         }

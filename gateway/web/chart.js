@@ -22,7 +22,7 @@ export function shape(level) {
   );
 }
 
-/** @typedef {{name: string, label: string, values: number[]}} Layer `name` is its class. */
+/** @typedef {{name: string, label: string, values: number[], shown?: number[]}} Layer `name` is its class. Tooltips have `shown`, if it differs from the heights. */
 
 const HEIGHT = 100;
 
@@ -70,7 +70,7 @@ function roundTop(most) {
  */
 export function chart(caption, layers, { ticks, titles }, format, least) {
   const top = roundTop(Math.max(least, ...sums(layers)));
-  const tips = titles.map((title, at) => h("rect", { x: at, width: 1, height: HEIGHT }, h("title", null, [title, ...layers.map(({ label, values }) => `${label}: ${format(values[at])}`)].join("\n"))));
+  const tips = titles.map((title, at) => h("rect", { x: at, width: 1, height: HEIGHT }, h("title", null, [title, ...layers.map(({ label, values, shown = values }) => `${label}: ${format(shown[at])}`)].join("\n"))));
   return h(
     "figure",
     { class: "chart" },

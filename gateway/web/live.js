@@ -15,6 +15,9 @@ import { deleteKey, readKey, writeKey } from "./stored-key.js";
  *   slots: number, tasks?: string[], engine?: any}} Model
  * @typedef {{name: string, calls: number[], failed: number[], rate: number, calls_now: number, failed_now: number,
  *   p99_us: number}} Activity
+ * @typedef {{name: string, limited: number[], rejected: number[], limited_now: number, rejected_now: number,
+ *   p50_us: number[], p99_us: number[]}} Traffic
+ * @typedef {{inferences: number, in_flight: number, limited?: number, rejected?: number, limited_now?: number, rejected_now?: number}} GatewayLoad
  * @typedef {{model: string, station?: string, ok: number[], nok: number[], unsure: number[], error: number[],
  *   warning?: string}} PartCounts
  * @typedef {{used: number, total: number}} Space
@@ -26,8 +29,8 @@ import { deleteKey, readKey, writeKey } from "./stored-key.js";
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
  *   kept?: boolean, verdict?: string, source?: string, reason?: string, kind: string, node_name?: string, limit?: string,
  *   client?: {name?: string, id?: string, address?: string}, upload_us: number, link_us: number, transfer_us: number,
- *   failed_attempts?: {node_name: string, outcome: string, duration_us: number}[]}} Request
- * @typedef {{gateways: Record<string, {inferences: number, in_flight: number}>, links: {node: string, bytes_per_second?: number}[],
+ *   kinds?: string[], other_ids?: string[], failed_attempts?: {node_name: string, outcome: string, duration_us: number}[]}} Request
+ * @typedef {{gateways: Record<string, GatewayLoad>, links: {node: string, bytes_per_second?: number}[],
  *   policy: string, rate_per_second: number, burst: number, bytes_per_second: number, model_rate_per_second: number,
  *   in_flight_max: number}} Path
  * @typedef {{unit: string, limit: number, used: number}} Budget
@@ -40,7 +43,7 @@ import { deleteKey, readKey, writeKey } from "./stored-key.js";
  * @typedef {{severity: string, about: string, member?: string, model?: string, message: string}} Diagnostic
  * @typedef {{at: number, membersAt: number, may: string[], tasks: import("./tasks.js").TaskSpec[],
  *   members: Members | null, models: Model[],
- *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number,
+ *   activity: Record<string, Activity>, traffic: Record<string, Traffic>, diagnostics: Diagnostic[], requests: number, jobs: number,
  *   upstreams: {upstreams: Upstream[], routes: Route[]}, parts: PartCounts[], machines: Usage[], redundancy: Losses[],
  *   caller: Caller | null, path?: Path}} News
  */
@@ -85,6 +88,9 @@ const HANG_UP = 7500;
 /** The timeout of the request that finds out why there is no connection, in milliseconds. */
 const DIAGNOSIS_TIMEOUT = 5000;
 
+/** The longest wait for the rate limit before connecting, in seconds: the limit may be raised meanwhile. */
+const QUOTA_WAIT_MAX = 60;
+
 /**
  * What is known now: `membersAt` is when the members were like this; `requests` and `jobs` are other numbers whenever there
  * is something new to ask for.
@@ -95,7 +101,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], redundancy: [], caller: null, path: undefined };
+  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), traffic: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], redundancy: [], caller: null, path: undefined };
 }
 
 /** How the connection is. */
@@ -104,6 +110,8 @@ export const link = {
   /** Since when it is closed or silent, in milliseconds. */
   lost: 0,
   needsKey: false,
+  /** Whether the gateway responds, but the rate limit leaves no quota to connect. */
+  isLimited: false,
   /** Whether the gateway has rejected the last key. */
   isRejected: sessionStorage.getItem(REJECTED) !== null,
   /** Whether the browser has refused to store a viewer's key. */
@@ -238,7 +246,9 @@ async function again() {
     // Somebody has logged in meanwhile.
     if (socket) return;
     // A request that took the last of its quota leaves none for the WebSocket, which is no proxy's fault.
-    if (isPost) diagnose(answer.ok && /;r=0;/.test(answer.headers.get("ratelimit") ?? "") ? 429 : answer.status, text);
+    const reset = /;r=0;t=(\d+)/.exec(answer.headers.get("ratelimit") ?? "")?.[1];
+    link.isLimited = answer.status === 429 || (answer.ok && reset !== undefined);
+    if (isPost) diagnose(link.isLimited ? 429 : answer.status, text);
     if (answer.status === 401 && !key()) {
       link.needsKey = true;
       changed();
@@ -246,7 +256,13 @@ async function again() {
     }
     // A proxy's own 401 says nothing about the key.
     if (answer.status === 401 && text.includes("UNAUTHENTICATED")) return await dropKey();
+    // The next quota goes to the WebSocket. Further probes would use it up, and count as rejections.
+    if (link.isLimited) {
+      retry = window.setTimeout(connect, 1000 * Math.min(Number(reset ?? answer.headers.get("Retry-After")) || 1, QUOTA_WAIT_MAX));
+      return changed();
+    }
   } catch {
+    link.isLimited = false;
     // The gateway is not there: try on.
     diagnose(0, "");
   }
@@ -284,7 +300,7 @@ function receive(message) {
       Object.assign(link, { needsKey: false, isRejected: false, tries: 0, opened: link.opened + 1 });
       identify();
     }
-    link.lost = 0;
+    Object.assign(link, { lost: 0, isLimited: false });
     clockAhead = Date.now() - result.at;
     const { activity, ...others } = result;
     Object.assign(news, others);
@@ -292,8 +308,10 @@ function receive(message) {
     if (others.members) news.membersAt = result.at;
     if (activity) {
       news.activity = nothingYet().activity;
+      news.traffic = nothingYet().traffic;
       news.parts = activity.parts ?? [];
       for (const one of activity.models) news.activity[one.name] = one;
+      for (const one of activity.traffic ?? []) news.traffic[one.name] = one;
     }
     changed();
     return;

@@ -31,7 +31,7 @@ function setAsking(wanted) {
 /** Who is logged in, and the button that changes it. */
 export function account() {
   if (!isLoggedIn()) return h("button", { key: "account", class: "quiet", onclick: () => setAsking(true) }, t.logIn);
-  return [h("span", { class: "small wide" }, news.caller?.name), key() && h("button", { key: "account", class: "quiet", onclick: logOut }, t.logOut)];
+  return [h("span", { class: "small wide", title: news.caller?.id }, news.caller?.name), key() && h("button", { key: "account", class: "quiet", onclick: logOut }, t.logOut)];
 }
 
 /** In place of what the caller may not see or do. @param {string} text */

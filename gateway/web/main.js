@@ -5,7 +5,6 @@ import { h, show } from "./dom.js";
 import { dismissEnlarged } from "./enlarge.js";
 import { isPresent, machineState } from "./health.js";
 import * as jobs from "./jobs.js";
-import * as keys from "./keys.js";
 import { sweepLiveImage } from "./live-image.js";
 import { changed, connect, key, link, logIn, may, news, now, onNews, storedKey } from "./live.js";
 import { account, loginDialog, logoutFailure, storeFailure, takeLogin } from "./login.js";
@@ -21,18 +20,20 @@ import * as upstreams from "./upstreams.js";
 import { dismissConfirmation, trouble } from "./widgets.js";
 import { exact, t } from "./words.js";
 
-/** @type {Record<string, {title: string, view: (rest: string, query: Record<string, string>) => import("./dom.js").Child, isListed?: () => boolean}>} */
+/** @typedef {(rest: string, query: Record<string, string>) => import("./dom.js").Child} View */
+
+/** @type {Record<string, {title: string, view: View, isListed?: () => boolean}>} */
 const VIEWS = {
   overview: { title: t.overview, view: () => overview.view(false) },
   stations: { title: t.stations, view: stations.view, isListed: stations.exist },
-  setup: { title: t.stations, view: setupView, isListed: () => false },
+  setup: { title: t.stations, view: onDemand(t.stations, () => import("./setup.js")), isListed: () => false },
   parts: { title: t.parts, view: parts.view, isListed: parts.exist },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
   jobs: { title: t.jobs, view: jobs.view, isListed: jobs.exist },
   machines: { title: t.machines, view: machines.view },
   upstreams: { title: t.upstreams, view: upstreams.view, isListed: upstreams.exist },
-  keys: { title: t.keys, view: keys.view, isListed: () => may("keys.manage") },
+  keys: { title: t.keys, view: onDemand(t.keys, () => import("./keys.js")), isListed: () => may("keys.manage") },
 };
 
 /** The view for a display above the line: the overview, as large as it goes. */
@@ -40,18 +41,19 @@ const WALL = "wall";
 
 const body = document.body;
 
-/** The setup's modules, which only an engineer needs. @type {{module?: typeof import("./setup.js"), hasFailed?: boolean} | undefined} */
-let setup;
-
-/** @param {string} name @param {Record<string, string>} query @returns {import("./dom.js").Child} */
-function setupView(name, query) {
-  if (!setup && link.isOpen) {
-    setup = {};
-    import("./setup.js").then((module) => (setup = { module }), () => (setup = { hasFailed: true })).then(changed);
-  }
-  if (setup?.module) return setup.module.view(name, query);
-  // A browser does not fetch a module again that it once failed to get.
-  return [h("div", { key: "title", class: "title" }, h("h1", null, t.stations)), setup?.hasFailed && [trouble({ message: t.viewNotLoaded }), h("button", { onclick: () => location.reload() }, t.retry)]];
+/** A view that few need, whose modules are no part of the first load. @param {string} title @param {() => Promise<{view: View}>} load @returns {View} */
+function onDemand(title, load) {
+  /** @type {{view?: View, hasFailed?: boolean} | undefined} */
+  let loaded;
+  return (rest, query) => {
+    if (!loaded && link.isOpen) {
+      loaded = {};
+      load().then(({ view }) => (loaded = { view }), () => (loaded = { hasFailed: true })).then(changed);
+    }
+    if (loaded?.view) return loaded.view(rest, query);
+    // A browser does not fetch a module again that it once failed to get.
+    return [h("div", { key: "title", class: "title" }, h("h1", null, title)), loaded?.hasFailed && [trouble({ message: t.viewNotLoaded }), h("button", { onclick: () => location.reload() }, t.retry)]];
+  };
 }
 
 /** The view that the address names, and what it names in it. */

@@ -29,7 +29,7 @@ const [WALL_CARDS_MAX, WALL_STRIP_MAX] = [24, 4];
 /** Cards that show their last NOK images, and the images of each: every one is an original. */
 const [IMAGE_CARDS_MAX, WALL_IMAGE_CARDS_MAX, IMAGES] = [6, 2, 4];
 
-/** A line counts as busy for this many minutes after its last part. */
+/** A line counts as busy for this many minutes after its last part, and a model after its last rejected request. */
 const BUSY_MINUTES = 15;
 
 /** The minutes of the NOK share that stands beside that of the hour. */
@@ -43,7 +43,7 @@ const RANKS = { bad: 0, warn: 1, good: 2, idle: 3 };
 /**
  * A station with its models, or a model. `word` says what is wrong with it, if anything is.
  * @typedef {{name: string, models: string[], isStation: boolean, level: import("./health.js").Level, word?: string,
- *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, isBusy: boolean,
+ *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, traffic?: import("./live.js").Traffic, isBusy: boolean,
  *   station?: import("./stations.js").Station}} Subject
  */
 
@@ -61,6 +61,7 @@ let loading = {};
 export function troubles() {
   if (link.needsKey) return [{ level: "warn", what: link.isRejected ? t.keyRefused : t.needsKey }];
   if (link.blocked) return [{ level: "bad", what: t.blocked[link.blocked], why: t.blockedWhy[link.blocked], command: UNBLOCKS[link.blocked] }];
+  if (link.lost && link.isLimited) return [{ level: "warn", what: t.pageLimited, why: t.gatewayLostWhy }];
   if (link.lost) return [{ level: "bad", what: t.gatewayLost(words.exact(link.lost)), why: t.gatewayLostWhy }];
   return findings(news, words, now());
 }
@@ -181,14 +182,15 @@ function stationSubjects(found) {
 
 /** @param {[string, import("./live.js").Model[]]} entry @returns {Subject} */
 function modelSubject([name, versions]) {
-  const activity = news.activity[name];
+  const [activity, traffic] = [news.activity[name], news.traffic[name]];
   const { level, word } = modelState(versions, activity, news.diagnostics.filter((one) => one.about !== "quality"));
   const all = news.parts.find((row) => row.model === name && !row.station);
   const parts = all && (all.warning || partCount(all, BUSY_MINUTES) > 0) ? all : undefined;
-  const subject = { name, models: [name], isStation: false, parts, activity };
+  const subject = { name, models: [name], isStation: false, parts, activity, traffic };
   if (level !== "good") return { ...subject, level, word: /** @type {Record<string, any>} */ (t)[word], isBusy: level !== "idle" };
   if (parts?.warning) return { ...subject, level: "warn", word: t.warnings[parts.warning], isBusy: true };
-  return { ...subject, level, isBusy: Boolean(parts) || activity?.calls_now > 0 };
+  const hasRejections = Boolean(traffic) && [traffic.limited, traffic.rejected].some((counts) => total(counts.slice(-BUSY_MINUTES)) > 0);
+  return { ...subject, level, isBusy: Boolean(parts) || activity?.calls_now > 0 || hasRejections };
 }
 
 /** What needs somebody first; within that a card keeps its place. @param {Subject} a @param {Subject} b */
@@ -208,8 +210,8 @@ const chip = (subject) => h("li", { key: linkOf(subject) }, h("a", { href: linkO
 
 /** @param {Subject} subject @param {boolean} hasImages */
 function card(subject, hasImages) {
-  const { name, models, isStation, station, level, word, parts, activity } = subject;
-  const layers = fitted(parts ? layersOf(parts) : requestLayers(activity));
+  const { name, models, isStation, station, level, word, parts, activity, traffic } = subject;
+  const layers = fitted(parts ? layersOf(parts) : requestLayers(name));
   /** @param {string} label @param {string[]} names */
   const links = (label, names) => names.length > 0 && h("span", { class: "small" }, label, " ", names.map((model, at) => [at > 0 && ", ", h("a", { href: modelLink(model) }, model)]));
   return h(
@@ -228,8 +230,8 @@ function card(subject, hasImages) {
     h(
       "div",
       { class: "numbers" },
-      parts ? partFigures(parts) : activity && requestFigures(activity),
-      (parts ?? activity) && h("div", { class: "history" }, bars(layers), h("p", { class: "small" }, h("span", null, t.minutesAgo(layers[0].values.length)), h("span", null, t.now))),
+      (parts ?? activity ?? traffic) && h("dl", { class: "figures" }, parts ? partFigures(parts) : requestFigures(activity, traffic), traffic && rejectionFigures(traffic)),
+      (parts ?? activity ?? traffic) && h("div", { class: "history" }, bars(layers), h("p", { class: "small" }, h("span", null, t.minutesAgo(layers[0].values.length)), h("span", null, t.now))),
     ),
     parts && hasImages && may("records") && lastNok(isStation ? { station: name } : { model: name }, total(parts.nok)),
   );
@@ -238,6 +240,12 @@ function card(subject, hasImages) {
 /** @param {string} value @param {string} name */
 const figure = (value, name) => h("div", null, h("dt", null, name), h("dd", null, value));
 
+/** @param {number[]} counts @param {string} name */
+const ifAny = (counts, name) => total(counts) > 0 && figure(words.number(total(counts)), name);
+
+/** @param {import("./live.js").Traffic} traffic */
+const rejectionFigures = ({ limited, rejected }) => [ifAny(limited, t.inLastHour(t.rateLimited)), ifAny(rejected, t.inLastHour(t.otherRejected))];
+
 /** @param {import("./live.js").PartCounts} parts */
 function partFigures(parts) {
   /** @param {number} minutes */
@@ -245,30 +253,26 @@ function partFigures(parts) {
     const [ok, nok] = [parts.ok, parts.nok].map((counts) => total(counts.slice(-minutes)));
     return ok + nok > 0 ? words.share(nok / (ok + nok)) : "–";
   };
-  /** @param {number[]} counts @param {string} name */
-  const ifAny = (counts, name) => total(counts) > 0 && figure(words.number(total(counts)), name);
-  return h(
-    "dl",
-    { class: "figures" },
+  return [
     figure(nokShare(60), t.nokThisHour),
     figure(nokShare(RECENT_MINUTES), t.lastMinutes(RECENT_MINUTES)),
     figure(words.number(partCount(parts)), t.parts),
     figure(words.number(total(parts.nok)), "NOK"),
     ifAny(parts.unsure, t.unsure),
     ifAny(parts.error, t.errors),
-  );
+  ];
 }
 
-/** @param {import("./live.js").Activity} activity */
-function requestFigures({ rate, calls_now, failed_now, p99_us }) {
-  return h(
-    "dl",
-    { class: "figures" },
+/** @param {import("./live.js").Activity} [activity] @param {import("./live.js").Traffic} [traffic] */
+function requestFigures(activity, traffic) {
+  const { rate = 0, calls_now = 0, failed_now = 0, p99_us = 0 } = activity ?? {};
+  const requests = calls_now + (traffic ? traffic.limited_now + traffic.rejected_now : 0);
+  return [
     // A slow line has a part in half a minute.
-    rate < 1 ? figure(words.number(calls_now), t.lastMinute) : figure(words.rate(rate), t.perSecond),
+    rate < 1 ? figure(words.number(requests), t.lastMinute) : figure(words.rate(rate), t.perSecond),
     calls_now > 0 && figure(words.duration(p99_us), t.within),
     failed_now > 0 && figure(words.number(failed_now), t.errors),
-  );
+  ];
 }
 
 /** @param {{station?: string, model?: string}} source @param {number} counted The card's NOK count, which covers an hour at most, and nothing before a restart. */

@@ -38,10 +38,10 @@ let opened = { key: "" };
 export function view() {
   // The lists hold still while a request is open.
   if (link.isOpen && !isAsked && !opened.key && (news.requests !== known || link.opened !== opening)) look();
-  const matches = (/** @type {import("./live.js").Request} */ request) => [request.id, request.model, request.node_name, clientOf(request), failuresOf(request)].join(" ").includes(wanted);
+  const matches = (/** @type {import("./live.js").Request} */ request) => [...idsOf(request), request.model, request.node_name, clientOf(request), request.client?.id, failuresOf(request)].join(" ").includes(wanted);
   const errors = lists.errors.filter(matches);
   const requests = lists.requests.filter(matches);
-  const unusual = requests.filter(({ kind }) => kind !== "ok");
+  const unusual = [...requests, ...errors].filter(isUnusual).sort((a, b) => b.number - a.number);
   // An empty list says nothing while it cannot be loaded.
   const isKnown = wholeAt > 0 && !problem && link.isOpen;
   return [
@@ -98,6 +98,12 @@ function find(event) {
 /** @typedef {import("./live.js").Request} Request */
 
 /** @param {Request} request */
+const idsOf = ({ id, other_ids = [] }) => [id, ...other_ids];
+
+/** @param {Request} request */
+const isUnusual = ({ kind, kinds = [kind] }) => kinds.includes("slow") || kinds.includes("retried");
+
+/** @param {Request} request */
 const clientOf = ({ client }) => client?.name ?? client?.address;
 
 /** @param {Request} request */
@@ -109,7 +115,7 @@ function grouped(requests) {
   const groups = new Map();
   for (const request of requests) {
     const { number, status, model, route, code, message } = request;
-    const key = status < 400 ? number : JSON.stringify([model ?? route, status, code, message, clientOf(request), failuresOf(request)]);
+    const key = status < 400 ? number : JSON.stringify([model ?? route, status, code, message, clientOf(request), request.client?.id, failuresOf(request)]);
     groups.set(key, [...(groups.get(key) ?? []), request]);
   }
   return [...groups];
@@ -137,9 +143,9 @@ function row(key, group) {
   const answeredBy = [source !== "edge" && source, !source?.includes("/") && name].filter(Boolean);
   const cells = [
     h("button", { class: "link", "aria-expanded": String(opened.key === key), onclick: () => open(key, request) }, exact(at)),
-    clientOf(request) ?? "–",
+    [clientOf(request) ?? "–", request.client?.id && h("small", { class: "below" }, request.client.id)],
     model ?? route,
-    status >= 400 ? [shape("fault"), " ", code ?? status, group.length > 1 && [" ", h("b", { class: "times" }, `×${count(group.length)}`)]] : verdict ? verdictTag(verdict) : t.succeeded,
+    status >= 400 ? [h("span", { class: "code" }, shape("fault"), " ", code ?? status), group.length > 1 && [" ", h("b", { class: "times" }, `×${count(group.length)}`)]] : verdict ? verdictTag(verdict) : t.succeeded,
     [answeredBy.join(" · ") || "–", reason && h("small", null, ` (${reason})`)],
     [attempts || "–", request.failed_attempts && h("small", null, ` (${failuresOf(request)})`)],
     run_us > 0 ? duration(queue_us) : "–",
@@ -176,10 +182,10 @@ async function open(key, request) {
 
 /** @param {Request[]} group */
 function more(group) {
-  const [{ id, message, client, limit, failed_attempts = [], upload_us, link_us, transfer_us }] = group;
+  const [{ message, client, limit, failed_attempts = [], upload_us, link_us, transfer_us }] = group;
   const { picture, path, answer, error } = opened;
   return [
-    h("p", null, h("code", null, id)),
+    idsOf(group[0]).map((id) => h("p", null, h("code", null, id))),
     message && h("p", null, message),
     failed_attempts.map(({ node_name, outcome, duration_us }) => h("p", null, shape("fault"), ` ${node_name}: ${outcome}, ${duration(duration_us)}`)),
     facts(

@@ -122,28 +122,29 @@ export function confirmButton(id, text, label) {
   return h("button", { key: id, class: "quiet", "aria-label": label, "aria-expanded": String(asked.id === id), onclick }, text);
 }
 
-/** Says what a change does, and makes it. @param {string} id @param {string} question @param {string} verb @param {() => Promise<unknown>} change */
-export function confirmation(id, question, verb, change) {
+/**
+ * Says what a change does, and makes it. With `inputs` it is a form, and `change` gets their values.
+ * @param {string} id @param {string} question @param {string} verb @param {(fields: Record<string, string>) => Promise<unknown>} change @param {Child} [inputs]
+ */
+export function confirmation(id, question, verb, change, inputs) {
   if (asked.id !== id) return null;
   const own = asked;
-  const onclick = async () => {
+  const submit = async (fields = {}) => {
     if (own.isBusy) return;
     own.isBusy = true;
     try {
-      await change();
+      await change(fields);
       if (asked === own) setAsked({ id: "" });
     } catch (error) {
       Object.assign(own, { isBusy: false, error });
       changed();
     }
   };
-  return h(
-    "div",
-    { class: "ask", role: "group", "aria-label": verb },
-    h("p", null, question),
-    h("div", { class: "actions" }, h("button", { class: "danger", mount: focus, onclick }, verb), h("button", { class: "quiet", onclick: () => setAsked({ id: "" }) }, t.cancel)),
-    trouble(own.error),
-  );
+  const button = h("button", inputs ? { class: "main" } : { class: "danger", mount: focus, onclick: () => submit() }, verb);
+  const cancel = h("button", { type: "button", class: "quiet", onclick: () => setAsked({ id: "" }) }, t.cancel);
+  const children = [h("p", null, question), inputs, h("div", { class: "actions" }, button, cancel), trouble(own.error)];
+  if (inputs) return h("form", { class: "ask row", "aria-label": verb, onsubmit: (/** @type {SubmitEvent} */ event) => submit(formData(event)) }, children);
+  return h("div", { class: "ask", role: "group", "aria-label": verb }, children);
 }
 
 /**

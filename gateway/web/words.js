@@ -40,6 +40,9 @@ export const number = (n) => (n < 100_000 ? whole : short).format(n);
 /** @param {number} n */
 export const rate = (n) => (n < 10 ? one : n < 100_000 ? whole : short).format(n);
 
+/** A limit per second, which must not be rounded to 0. @param {number} n */
+export const limitRate = (n) => (n < 10 ? three.format(n) : rate(n));
+
 /** A share that is neither nothing nor all never reads as 0 % or 100 %. @param {number} part @returns {string} */
 export function share(part) {
   if (part > 0 && part < 0.001) return `<\u00a0${share(0.001)}`;
