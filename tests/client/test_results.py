@@ -200,7 +200,6 @@ def test_bad_arguments_are_rejected_with_advice(client, connect):
         (lambda: connect(api_key="lsk_secret\n"), "strip"),
         (lambda: connect(timeout=0), "positive"),
         (lambda: client.infer("..", ADDENDS), "not a model's name"),
-        (lambda: client.infer("add", {"a": [1]}), "from_list"),
         (lambda: client.infer("add", {"a": np.array([1j])}), "astype"),
         (lambda: client.predict("color", [0]), "a PIL image or a numpy array"),
         (lambda: client.generate("talk", "hi", n=2), "option n"),

@@ -19,11 +19,26 @@ from ._errors import (
     Unauthenticated,
     Unavailable,
 )
-from ._results import Anomaly, Box, Embeddings, Generation, Inference, Job, JobPage, Label, Prediction, ToolCall, Usage
+from ._results import (
+    Anomaly,
+    Box,
+    Embeddings,
+    Generation,
+    Inference,
+    Job,
+    JobPage,
+    Label,
+    Model,
+    Prediction,
+    TensorSpec,
+    ToolCall,
+    Usage,
+)
 from ._tensor import Tensor
 
 __all__ = [
     "Anomaly", "AsyncClient", "Box", "Client", "DeadlineExceeded", "Embeddings", "Generation", "Inference",
-    "InferenceFailed", "InvalidRequest", "Job", "JobFailed", "JobPage", "Label", "LinesideError", "NotFound",
-    "PermissionDenied", "Prediction", "RateLimited", "Tensor", "ToolCall", "Unauthenticated", "Unavailable", "Usage",
+    "InferenceFailed", "InvalidRequest", "Job", "JobFailed", "JobPage", "Label", "LinesideError", "Model", "NotFound",
+    "PermissionDenied", "Prediction", "RateLimited", "Tensor", "TensorSpec", "ToolCall", "Unauthenticated", "Unavailable",
+    "Usage",
 ]  # fmt: skip

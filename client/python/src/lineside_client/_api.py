@@ -15,10 +15,20 @@ from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import httpx
 
-from ._errors import DeadlineExceeded, JobFailed, LinesideError, Unavailable, from_response
+from ._convert import has_datatype, to_tensors
+from ._errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    JobFailed,
+    LinesideError,
+    PermissionDenied,
+    RateLimited,
+    Unavailable,
+    from_response,
+)
 from ._failover import BACKOFF_MAX_S, LOG, Emit, Failover, Flow, Read, Request, Sleep
 from ._image import Channels, PilImage, encode, is_pil_image
-from ._results import Embeddings, Generation, Inference, Job, JobPage, JobStatus, Json, Prediction, Usage
+from ._results import Embeddings, Generation, Inference, Job, JobPage, JobStatus, Json, Model, Prediction, Usage
 from ._tensor import Tensor
 
 if TYPE_CHECKING:
@@ -30,6 +40,10 @@ JSON_LENGTH = "Inference-Header-Content-Length"
 EVENT_BYTES_MAX = 16 << 20
 # How long the gateway holds one request of `wait`: below the idle timeout of usual proxies.
 POLL_S = 20.0
+# The models whose datatypes are cached. With one more, all are looked up again.
+MODELS_MAX = 1024
+# For the first lookup of datatypes, which must leave time for the request.
+LOOKUP_TIMEOUT_S = 2.0
 # `Generation` has no place for what these ask for.
 UNSUPPORTED_OPTIONS = {"n", "logprobs", "top_logprobs", "stream", "stream_options", "messages"}
 
@@ -39,6 +53,17 @@ class Api:
 
     def __init__(self, failover: Failover, timeout: float) -> None:
         self.failover, self.timeout = failover, _seconds(timeout)
+        # By a model's path: the datatypes of its inputs, and whether the key may not look them up.
+        self._datatypes: dict[str, dict[str, str]] = {}
+        self._denied: set[str] = set()
+
+    def list_models(self, *, timeout: float | None = None) -> Flow[list[str]]:
+        """Returns the names of the models that the caller may see."""
+        return self.failover.fetch(self._request("GET", "/v2/models", timeout), lambda _, body: list(json.loads(body)["models"]))
+
+    def get_model(self, model: str, *, version: str | int | None = None, timeout: float | None = None) -> Flow[Model]:
+        """Returns a model's versions, inputs and outputs as they are now."""
+        return self.failover.fetch(self._request("GET", _model_path(model, version), timeout), _model)
 
     def predict(
         self,
@@ -68,30 +93,40 @@ class Api:
     def infer(
         self,
         model: str,
-        inputs: Mapping[str, Tensor | NDArray[Any]],
+        inputs: Mapping[str, Tensor | NDArray[Any] | Sequence[Any] | float],
         *,
         version: str | int | None = None,
         outputs: Sequence[str] = (),
         parameters: Mapping[str, bool | int | float | str] | None = None,
         timeout: float | None = None,
     ) -> Flow[Inference]:
-        """Runs a model on tensors or numpy arrays by name. Without `outputs`, all are returned."""
-        tensors = {name: _tensor(name, value) for name, value in inputs.items()}
-        parameters = {**(parameters or {}), "binary_data_output": True}
-        document: Json = {"parameters": parameters}
-        document["inputs"] = [
-            {"name": name, "datatype": one.datatype, "shape": one.shape, "parameters": {"binary_data_size": len(one.data)}}
-            for name, one in tensors.items()
-        ]
-        if outputs:
-            document["outputs"] = [{"name": name, "parameters": {"binary_data": True}} for name in _strings(outputs)]
-        head = json.dumps(document).encode()
-        request = self._request("POST", f"{_model_path(model, version)}/infer", timeout, runs_model=True)
-        request.body = b"".join([head, *(tensor.data for tensor in tensors.values())])
-        request.headers = {JSON_LENGTH: str(len(head)), "Content-Type": "application/octet-stream"}
-        # A step of a sequence changes the model's state.
-        request.resend = not parameters.get("sequence_id")
-        return self.failover.fetch(request, _inference)
+        """Runs a model on lists, numpy arrays or tensors by name. Without `outputs`, all are returned.
+
+        Lists and arrays are converted to the model's datatypes. Floats are rounded, and any other change raises `ValueError`.
+        """
+        path, left = _model_path(model, version), self.timeout if timeout is None else _seconds(timeout)
+        deadline = self.failover.clock() + left
+        datatypes = self._datatypes.get(path)
+        # Any other array probably has the right datatype, and then needs no lookup.
+        is_float64 = any(getattr(value, "dtype", None) == "float64" for value in inputs.values())
+        tensors: dict[str, Tensor] | None = None
+        if datatypes is not None or not is_float64:
+            # The model may have changed, so only its current datatypes are a reason to raise.
+            with suppress(TypeError, ValueError):
+                tensors = to_tensors(inputs, datatypes or {})
+        if tensors is None:
+            tensors = yield from self._look_up_and_convert(path, inputs, deadline)
+            left = self._left(deadline)
+        try:
+            return (yield from self._infer(path, tensors, outputs, parameters, left))
+        except InvalidRequest as error:
+            is_converted = not all(isinstance(value, Tensor) for value in inputs.values())
+            if (error.code, error.executed) != ("INVALID_PARAMS", "no") or not is_converted:
+                raise
+            current = yield from self._look_up_and_convert(path, inputs, deadline)
+            if all(current[name].datatype == sent.datatype for name, sent in tensors.items()):
+                raise
+        return (yield from self._infer(path, current, outputs, parameters, self._left(deadline)))
 
     def embed(
         self, /, model: str, texts: str | Sequence[str], *, timeout: float | None = None, **options: Any
@@ -184,6 +219,66 @@ class Api:
 
     def _request(self, method: str, path: str, timeout: float | None, runs_model: bool = False) -> Request:
         return Request(method, path, self.timeout if timeout is None else _seconds(timeout), runs_model=runs_model)
+
+    def _left(self, deadline: float) -> float:
+        return max(deadline - self.failover.clock(), 0.001)
+
+    def _look_up_and_convert(self, path: str, inputs: Mapping[str, Any], deadline: float) -> Flow[dict[str, Tensor]]:
+        """Refreshes a model's datatypes. Only lists fail without them: arrays can be sent as they are."""
+        untyped = [name for name, value in inputs.items() if not has_datatype(value)]
+        if len(self._datatypes) + len(self._denied) >= MODELS_MAX:
+            self._datatypes, self._denied = {}, set()
+        datatypes = self._datatypes.get(path, {})
+        if path not in self._denied:
+            try:
+                model = yield from self._look_up(path, deadline, is_needed=bool(untyped))
+                datatypes = {name: spec.datatype for name, spec in model.inputs.items()}
+            except PermissionDenied:
+                # A key's scope never changes.
+                self._denied.add(path)
+            except LinesideError as error:
+                if untyped:
+                    raise
+                LOG.info("cannot look up the model's datatypes: %s", error)
+        self._datatypes[path] = datatypes
+        if untyped and path in self._denied:
+            raise TypeError(
+                f"the input {untyped[0]!r} has no datatype, and this key may not look it up: pass a numpy array or "
+                "Tensor.from_list(values, 'FP32'), or use a key with the method models.get for this model"
+            )
+        return to_tensors(inputs, datatypes)
+
+    def _look_up(self, path: str, deadline: float, is_needed: bool) -> Flow[Model]:
+        request = Request("GET", path, min(self._left(deadline) / 2, LOOKUP_TIMEOUT_S))
+        try:
+            return (yield from self.failover.fetch(request, _model))
+        except LinesideError as error:
+            if not is_needed or not isinstance(error, Unavailable | DeadlineExceeded | RateLimited):
+                raise
+            if error.code == "MODEL_UNAVAILABLE":
+                # A model that loads on demand has no metadata before its first request. One without inputs is enough.
+                with suppress(InvalidRequest):
+                    yield from self._infer(path, {}, (), None, self._left(deadline))
+        return (yield from self.failover.fetch(Request("GET", path, self._left(deadline)), _model))
+
+    def _infer(
+        self, path: str, tensors: dict[str, Tensor], outputs: Sequence[str], parameters: Mapping[str, Any] | None, timeout: float
+    ) -> Flow[Inference]:
+        parameters = {**(parameters or {}), "binary_data_output": True}
+        document: Json = {"parameters": parameters}
+        document["inputs"] = [
+            {"name": name, "datatype": one.datatype, "shape": one.shape, "parameters": {"binary_data_size": len(one.data)}}
+            for name, one in tensors.items()
+        ]
+        if outputs:
+            document["outputs"] = [{"name": name, "parameters": {"binary_data": True}} for name in _strings(outputs)]
+        head = json.dumps(document).encode()
+        request = self._request("POST", f"{path}/infer", timeout, runs_model=True)
+        request.body = b"".join([head, *(tensor.data for tensor in tensors.values())])
+        request.headers = {JSON_LENGTH: str(len(head)), "Content-Type": "application/octet-stream"}
+        # A step of a sequence changes the model's state.
+        request.resend = not parameters.get("sequence_id")
+        return self.failover.fetch(request, _inference)
 
     def _submit(self, request: Request, is_repeat: bool) -> Flow[Job]:
         deadline = self.failover.clock() + request.timeout
@@ -298,18 +393,14 @@ def _plain(value: Any) -> Any:
     return value.tolist()
 
 
-def _tensor(name: str, value: Tensor | NDArray[Any]) -> Tensor:
-    if isinstance(value, Tensor):
-        return value
-    if not hasattr(value, "astype"):
-        raise TypeError(f"the input {name!r} has no datatype: pass a numpy array, or Tensor.from_list(values, 'FP32')")
-    return Tensor.from_numpy(value)
-
-
 def _job_input(value: Any, channels: Channels | None) -> Any:
     if channels or isinstance(value, bytes | bytearray | os.PathLike) or hasattr(value, "read") or is_pil_image(value):
         return f"data:application/octet-stream;base64,{base64.b64encode(encode(value, channels)).decode()}"
     return value
+
+
+def _model(_: httpx.Headers, body: bytes) -> Model:
+    return Model.from_json(json.loads(body))
 
 
 def _inference(headers: httpx.Headers, body: bytes) -> Inference:

@@ -124,6 +124,8 @@ def _async_stream(
 class Client(_Base):
     """A client whose methods block. Threads and forked processes can share one."""
 
+    list_models = _sync(Api.list_models)
+    get_model = _sync(Api.get_model)
     predict = _sync(Api.predict)
     infer = _sync(Api.infer)
     embed = _sync(Api.embed)
@@ -183,6 +185,8 @@ class Client(_Base):
 class AsyncClient(_Base):
     """A client for asyncio. Tasks can share one, and cancelling a task cancels its request."""
 
+    list_models = _async(Api.list_models)
+    get_model = _async(Api.get_model)
     predict = _async(Api.predict)
     infer = _async(Api.infer)
     embed = _async(Api.embed)

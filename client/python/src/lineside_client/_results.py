@@ -74,6 +74,32 @@ class Prediction:
 
 
 @dataclass(frozen=True)
+class TensorSpec:
+    """An input or output of a model. In `shape`, -1 is a dimension of any size."""
+
+    datatype: str
+    shape: tuple[int, ...]
+
+
+@dataclass(frozen=True)
+class Model:
+    """The result of `get_model`. `inputs` and `outputs` are by name."""
+
+    name: str
+    versions: list[str]
+    inputs: dict[str, TensorSpec]
+    outputs: dict[str, TensorSpec]
+    raw: Json = field(repr=False)
+
+    @classmethod
+    def from_json(cls, raw: Json) -> Model:
+        inputs, outputs = (
+            {row["name"]: TensorSpec(row["datatype"], tuple(row["shape"])) for row in raw[side]} for side in ("inputs", "outputs")
+        )
+        return cls(raw["name"], raw["versions"], inputs, outputs, raw)
+
+
+@dataclass(frozen=True)
 class Inference:
     """The result of `infer`. `result[NAME]` is an output."""
 

@@ -32,13 +32,8 @@ class Tensor:
     @classmethod
     def from_list(cls, values: Any, datatype: str) -> Tensor:
         """Packs a number or nested lists. The elements of `BYTES` are bytes or strings."""
-        shape, flat = [], [values]
-        while any(isinstance(item, list | tuple) for item in flat):
-            if not all(isinstance(item, list | tuple) and len(item) == len(flat[0]) for item in flat):
-                raise ValueError("the rows of a tensor must have the same length")
-            shape.append(len(flat[0]))
-            flat = [element for item in flat for element in item]
-        return cls(datatype, tuple(shape), _pack(flat, datatype))
+        shape, flat = flatten(values)
+        return cls(datatype, shape, _pack(flat, datatype))
 
     @classmethod
     def from_numpy(cls, array: NDArray[Any]) -> Tensor:
@@ -85,6 +80,23 @@ class Tensor:
         if end != len(self.data):
             raise ValueError(f"{count} elements take {end} bytes, but the tensor has {len(self.data)}")
         return elements
+
+
+def flatten(values: Any) -> tuple[tuple[int, ...], list[Any]]:
+    """The shape and the elements of nested lists, which may hold numpy's arrays and numbers."""
+    if hasattr(values, "ravel"):
+        # Lists would lose the dimensions after an empty one.
+        return values.shape, values.ravel().tolist()
+    shape: list[int] = []
+    flat = [values]
+    while True:
+        flat = [item.tolist() if hasattr(item, "tolist") else item for item in flat]
+        if not any(isinstance(item, list | tuple) for item in flat):
+            return tuple(shape), flat
+        if not all(isinstance(item, list | tuple) and len(item) == len(flat[0]) for item in flat):
+            raise ValueError("the rows of a tensor must have the same length")
+        shape.append(len(flat[0]))
+        flat = [element for item in flat for element in item]
 
 
 def _pack(flat: list[Any], datatype: str) -> bytes:
