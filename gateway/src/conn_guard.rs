@@ -50,6 +50,9 @@ const LINGER_MAX: Duration = Duration::from_secs(5);
 /// How long a closing gateway waits for the first byte of a new connection, which may be in transit.
 pub(crate) const FIRST_BYTE_GRACE: Duration = Duration::from_millis(200);
 
+/// The longest that an idle connection outlasts its keep-alive timeout: midway between two multiples of 5 s.
+const KEEP_ALIVE_GRACE_MAX: Duration = Duration::from_millis(7_500);
+
 /// The bytes read from one connection before it yields to the others on its shard. They can hold thousands of small
 /// messages from a flooding client, yet hardly slow down a 600 KB tensor.
 const YIELD_BYTES: usize = 128 << 10;
@@ -71,10 +74,18 @@ impl From<&GatewayConfig> for Timeouts {
         Self {
             first_byte: config.first_byte_max,
             head: config.head_max,
-            keep_alive: config.keep_alive,
+            keep_alive: with_grace(config.keep_alive),
             write: config.write_idle_max,
         }
     }
+}
+
+/// Returns when an idle connection is closed: an eighth after `keep_alive`, and at most [`KEEP_ALIVE_GRACE_MAX`] after.
+///
+/// A request that crosses the close of its connection is lost, and clients do not resend a POST. Their periods and
+/// their pools' timeouts are round numbers, as the setting is, so the close must not fall on one.
+fn with_grace(keep_alive: Duration) -> Duration {
+    keep_alive.saturating_add((keep_alive / 8).min(KEEP_ALIVE_GRACE_MAX))
 }
 
 /// The phase of a connection, which selects its read timeout.

@@ -121,8 +121,8 @@ pub struct GatewayConfig {
     /// Maximum open connections from one address, so that one machine cannot starve the others. Behind a proxy all
     /// clients have one address, so set it to `connections_max` there.
     pub connections_per_address_max: usize,
-    /// How long an idle connection is kept. A larger value saves reconnects, at the cost of a slot under
-    /// `connections_max`.
+    /// How long an idle connection can be reused. It is closed up to an eighth later. A larger value saves reconnects,
+    /// at the cost of a slot under `connections_max`.
     pub keep_alive: Duration,
     /// Requests per second and client; 0 sets no limit. An API key's own rate overrides it.
     ///

@@ -48,3 +48,9 @@ async fn a_client_that_never_stops_sending_leaves_others_their_turn() {
     assert_eq!(all, SENT);
     assert!(longest < YIELD_BYTES + READ_BYTES, "{longest} bytes in one go");
 }
+
+#[test]
+fn an_idle_connection_is_closed_shortly_after_the_timeout_and_off_round_numbers() {
+    let close = |seconds| with_grace(Duration::from_secs(seconds)).as_millis();
+    assert_eq!([1, 30, 60, 90, 120, 3_600].map(close), [1_125, 33_750, 67_500, 97_500, 127_500, 3_607_500]);
+}

@@ -228,3 +228,16 @@ async fn a_defect_ends_one_connection_and_nothing_else() {
     assert_eq!(gate.caller().await.post("/v2/models/echo/infer", REQUEST).await.status, 200);
     assert!(gate.metric("lineside_http_in_flight").await.abs() < 0.5, "the place was not given back");
 }
+
+#[tokio::test]
+async fn a_client_that_posts_once_a_minute_keeps_its_connection() {
+    let gate = Gate::paused(GatewayConfig { keep_alive: GatewayConfig::default().keep_alive, ..config() });
+    let mut caller = gate.caller().await;
+    for pause in [30, 60, 60, 65, 68] {
+        assert_eq!(caller.post("/v2/models/echo/infer", REQUEST).await.status, 200);
+        gate.wait(Duration::from_secs(pause)).await;
+        // A round trip, during which the gateway acts on an expired timeout.
+        assert_eq!(gate.caller().await.get("/livez").await.status, 200);
+    }
+    gate.ticking(caller.closed()).await;
+}

@@ -393,7 +393,7 @@ a slow upload, and a request in chunks."
     gateway.connections_per_address_max: "a whole number from 1 to 65536", if |n| CONCURRENCY_RANGE.contains(n);
     "Connections per address. Raise it behind a proxy."
     gateway.keep_alive: "a duration from 1s to 1h, for example \"60s\"", if |time| KEEP_ALIVE_RANGE.contains(time);
-    "Idle connection timeout. A proxy's own must be shorter."
+    "Idle connection timeout. A proxy's must not be longer."
     gateway.rate_per_second with client_rate set_client_rate:
         live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
         if |rate| *rate == 0.0 || RATE_RANGE.contains(rate);
