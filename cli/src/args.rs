@@ -1,6 +1,7 @@
 //! The command line: the list of commands, its help, and dispatch.
 
 mod examples;
+mod extra_word;
 mod pasteable;
 
 use std::fmt::Write as _;
@@ -201,7 +202,11 @@ impl Cli {
         output::set_command_completer(|text| pasteable::complete(text, std::env::args_os()));
         let matches = with_groups(Self::command_with_examples()).try_get_matches();
         let cli = matches.and_then(|matches| Self::from_arg_matches(&matches));
-        cli.unwrap_or_else(|error| with_tip(error, first.as_deref()).exit())
+        cli.unwrap_or_else(|error| {
+            let words: Vec<_> =
+                std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+            with_tip(extra_word::reword(error, &words), first.as_deref()).exit()
+        })
     }
 
     /// Runs the command.

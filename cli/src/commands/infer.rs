@@ -9,7 +9,9 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use lineside_client::{Answer, CallError, Roster};
-use lineside_wire::{CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, method};
+use lineside_wire::{
+    CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, method, versions::explain,
+};
 use tokio::time::Instant;
 
 use super::connect::{ConnectArgs, call_failed, label};
@@ -173,7 +175,7 @@ fn require_inputs(model: &ModelInfo) -> Result<&ModelInfo, Failure> {
     if model.state == ModelState::Ready || !model.inputs.is_empty() {
         return Ok(model);
     }
-    let why = model.reason.as_deref().unwrap_or("no node has loaded it yet");
+    let why = model.reason.as_deref().map_or("no node has loaded it yet", explain);
     let what = format!("{} version {} is {}", model.name, model.version, model.state.as_str());
     Err(Failure::new(Exit::Failure, what, why, "`lineside models` shows when it is READY"))
 }

@@ -248,7 +248,9 @@ fn effective_model(row: &MemberRow, node: &MemberState, model: &ModelInfo) -> Mo
         Standing::Alive | Standing::Suspect if node.draining => Some(format!("{} is leaving", node.name)),
         Standing::Alive | Standing::Suspect if node.cordoned => Some(format!("{} is cordoned", node.name)),
         Standing::Alive | Standing::Suspect => None,
-        Standing::Down | Standing::Left | Standing::Revoked => Some(format!("{} is down", node.name)),
+        gone @ (Standing::Down | Standing::Left | Standing::Revoked) => {
+            Some(format!("{} {}", node.name, gone.phrase()))
+        }
     };
     let mut model = model.clone();
     if let Some(reason) = unavailable {

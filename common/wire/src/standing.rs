@@ -31,6 +31,24 @@ impl Standing {
         }
     }
 
+    /// The words that follow a member's name in a message, such as "is down" or "has left".
+    #[must_use]
+    pub const fn phrase(self) -> &'static str {
+        match self {
+            Self::Alive => "is alive",
+            Self::Suspect => "is suspect",
+            Self::Down => "is down",
+            Self::Left => "has left",
+            Self::Revoked => "was revoked",
+        }
+    }
+
+    /// Like [`Self::phrase`], for the `state` of a member list, which may be one of a later release.
+    #[must_use]
+    pub fn phrase_of(state: &str) -> String {
+        state.parse::<Self>().map_or_else(|_| format!("is {state}"), |standing| standing.phrase().to_owned())
+    }
+
     /// Whether the member takes part in the cluster, and calls may go there.
     #[must_use]
     pub const fn is_present(self) -> bool {
@@ -63,6 +81,12 @@ impl FromStr for Standing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_state_reads_as_a_phrase() {
+        let phrases = ["down", "left", "revoked", "asleep"].map(Standing::phrase_of);
+        assert_eq!(phrases, ["is down", "has left", "was revoked", "is asleep"]);
+    }
 
     #[test]
     fn a_standing_has_one_spelling() {

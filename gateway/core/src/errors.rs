@@ -74,7 +74,7 @@ pub(crate) fn call_fault(error: &CallError, models: impl Fn() -> Arc<[ModelInfo]
     if let CallError::UnknownModel { model, .. } = error
         && let Some(known) = models().iter().find(|known| known.name == *model && !known.takes_requests())
     {
-        let text = format!("{model} is unavailable: {}", known.reason.as_deref().unwrap_or_default());
+        let text = format!("{model} is unavailable: {}", known.reason.as_deref().map_or("", explain));
         return Fault::new(FaultCode::ModelUnavailable, text).retry_after_ms(1_000);
     }
     if let CallError::UnknownVersion { model, version } = error {
@@ -84,6 +84,8 @@ pub(crate) fn call_fault(error: &CallError, models: impl Fn() -> Arc<[ModelInfo]
     if let CallError::NoNode { model, .. } = error
         && let Some(why) =
             models().iter().find(|known| known.name == *model).and_then(|known| known.reason.as_ref())
+        // The balancer has already named a node that is gone.
+        && !fault.message.contains(why.as_str())
     {
         fault.message = format!("{}: {}", fault.message, explain(why));
     }
@@ -370,6 +372,19 @@ mod tests {
             }
             assert!(status(*code).is_client_error() || status(*code).is_server_error(), "{code}");
         }
+    }
+
+    #[test]
+    fn the_reason_of_an_unavailable_model_is_given_once_and_explained() {
+        let message = |why: &str| {
+            let mut known = lineside_wire::testing::model("add", lineside_wire::ModelState::Unavailable);
+            known.reason = Some(why.to_owned());
+            let reason = "press has left, weld is down".to_owned();
+            let error = CallError::NoNode { model: known.name.clone(), reason };
+            call_fault(&error, || Arc::from([known.clone()])).message
+        };
+        assert_eq!(message("weld is down").matches("weld is down").count(), 1);
+        assert!(message(lineside_wire::versions::ABORTED).ends_with("aborted by an operator"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::{
 use lineside_certs::TOKEN_LIFETIME;
 use lineside_gateway::{KeysMode, LOGIN_LIFETIME};
 use lineside_node::{Node, RejectedEntry};
-use lineside_wire::{ModelInfo, ModelState, Role};
+use lineside_wire::{ModelInfo, ModelState, Role, versions::explain};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -158,8 +158,9 @@ fn models(
         format!("  models    {count} to {directory}/NAME/1/model.onnx\n")
     };
     let missing = rest.iter().filter(|model| model.state == ModelState::Unavailable);
-    let missing = missing
-        .map(|model| (format!("{} {}", model.name, model.version), model.reason.clone().unwrap_or_default()));
+    let missing = missing.map(|model| {
+        (format!("{} {}", model.name, model.version), model.reason.as_deref().map_or("", explain).to_owned())
+    });
     // Rejected entries of the repository are listed too, so that no file is ignored silently.
     let others =
         rejected.iter().map(|RejectedEntry { path, reason }| (path.display().to_string(), reason.clone()));

@@ -8,7 +8,7 @@ use lineside_client::{AskError, Client, Standing};
 use lineside_mesh::Destination;
 use lineside_wire::{
     ChangeParams, ChangeResult, FaultCode, MemberRow, ModelInfo, ModelName, ModelParams, ModelState,
-    ModelVersion, ModelsResult, NodeChange, NodeId, Role, method,
+    ModelVersion, ModelsResult, NodeChange, NodeId, Role, method, versions::explain,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -228,7 +228,8 @@ async fn call_node(
             && params.version.is_none_or(|version| version == model.version)
             && model.state == ModelState::Unavailable
     };
-    let failed = models.iter().find(has_failed).map(|model| model.reason.clone().unwrap_or_default());
+    let failed =
+        models.iter().find(has_failed).map(|model| model.reason.as_deref().map_or("", explain).to_owned());
     let error = error.or(failed);
     NodeOutcome { name: label(rows, row), node: row.node, ok: error.is_none(), absent, models, error }
 }

@@ -149,7 +149,7 @@ pub(super) fn no_lease(entries: &[Entry], wanted: Wanted<'_>) -> NoLease {
             Fit::OtherVersion => not_found = NoLease::UnknownVersion,
             Fit::NoSchemas => reasons.push(format!("{name} runs a release without structured output")),
             Fit::Ready | Fit::OnDemand | Fit::NotReady(_) if !candidate.standing.is_present() => {
-                reasons.push(format!("{name} is {}", candidate.standing));
+                reasons.push(format!("{name} {}", candidate.standing.phrase()));
             }
             Fit::Ready | Fit::OnDemand | Fit::NotReady(_) if candidate.draining => {
                 reasons.push(format!("{name} takes no new work"));

@@ -15,7 +15,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{
     ChangeParams, ChangeResult, Executed, Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelVersion,
-    NodeChange,
+    NodeChange, versions::explain,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub fn index(models: &[ModelInfo], ready: bool) -> impl Iterator<Item = IndexRow
         name: model.name.as_str(),
         version: model.version,
         state: model.state.as_str(),
-        reason: model.reason.as_deref().unwrap_or_default(),
+        reason: model.reason.as_deref().map_or("", explain),
     })
 }
 

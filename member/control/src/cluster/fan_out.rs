@@ -8,7 +8,7 @@ use lineside_mesh::Destination;
 use lineside_wire::{
     BatchStatistics, ChangeParams, ChangeResult, Fault, FaultCode, MemberRow, MembersResult, ModelInfo,
     ModelParams, ModelState, ModelStatistics, ModelsResult, NodeChange, NodeId, Role, Spent, Standing,
-    StatisticsResult,
+    StatisticsResult, versions::explain,
 };
 
 /// Why a call to a node failed.
@@ -75,7 +75,9 @@ pub fn targets(rows: &[MemberRow], change: Change, params: &ChangeParams) -> (Ve
     for node in named {
         match rows.iter().find(|row| row.node == node) {
             Some(row) if !is_node(row) => failures.push(failed(row, "it runs no models")),
-            Some(row) if !is_present(row) => failures.push(failed(row, &format!("it is {}", row.state))),
+            Some(row) if !is_present(row) => {
+                failures.push(failed(row, &format!("it {}", Standing::phrase_of(&row.state))));
+            }
             Some(row) => callable.push(target(row)),
             None => failures.push(NodeChange {
                 node,
@@ -138,7 +140,7 @@ pub fn outcome(
 ) -> NodeChange {
     let (done, absent, reason) = match response {
         Ok(list) => match list.models.iter().find(|model| has_failed(change, params, model)) {
-            Some(model) => (false, false, Some(model.reason.clone().unwrap_or_default())),
+            Some(model) => (false, false, Some(model.reason.as_deref().map_or("", explain).to_owned())),
             None => (true, false, None),
         },
         Err(AskError::Refused(fault)) if fault.code == FaultCode::ModelNotFound => (false, true, None),

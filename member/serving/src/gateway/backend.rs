@@ -419,7 +419,7 @@ impl ClusterBackend {
             return Err(Fault::new(FaultCode::MethodNotFound, text));
         };
         if !row.state.parse().is_ok_and(Standing::is_present) {
-            return Err(offline(&row.name, &format!("is {}", row.state)));
+            return Err(offline(&row.name, &Standing::phrase_of(&row.state)));
         }
         let call = Outbound::new(method::JOBS_FORWARD, request);
         let to = Destination { node: row.node, address: row.address };

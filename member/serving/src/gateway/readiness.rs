@@ -54,7 +54,7 @@ fn discovery(roster: &Roster, local: &LocalMember) -> Result<(), String> {
         }
         Ok(Standing::Alive | Standing::Suspect) => Ok(()),
         Ok(Standing::Down | Standing::Left | Standing::Revoked) | Err(_) => {
-            Err(format!("this member is not active in the cluster: it is {}", row.state))
+            Err(format!("this member is not active in the cluster: it {}", Standing::phrase_of(&row.state)))
         }
     }
 }
