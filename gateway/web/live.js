@@ -15,8 +15,8 @@ import { deleteKey, readKey, writeKey } from "./stored-key.js";
  *   slots: number, tasks?: string[], engine?: any}} Model
  * @typedef {{name: string, calls: number[], failed: number[], rate: number, calls_now: number, failed_now: number,
  *   p99_us: number}} Activity
- * @typedef {{name: string, limited: number[], rejected: number[], limited_now: number, rejected_now: number,
- *   p50_us: number[], p99_us: number[]}} Traffic
+ * @typedef {{name: string, limited: number[], rejected: number[], busy: number[], limited_now: number, rejected_now: number,
+ *   busy_now: number, p50_us: number[], p99_us: number[]}} Traffic
  * @typedef {{inferences: number, in_flight: number, limited?: number, rejected?: number, limited_now?: number, rejected_now?: number}} GatewayLoad
  * @typedef {{model: string, station?: string, ok: number[], nok: number[], unsure: number[], error: number[],
  *   warning?: string}} PartCounts

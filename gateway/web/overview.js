@@ -266,7 +266,7 @@ function partFigures(parts) {
 /** @param {import("./live.js").Activity} [activity] @param {import("./live.js").Traffic} [traffic] */
 function requestFigures(activity, traffic) {
   const { rate = 0, calls_now = 0, failed_now = 0, p99_us = 0 } = activity ?? {};
-  const requests = calls_now + (traffic ? traffic.limited_now + traffic.rejected_now : 0);
+  const requests = calls_now + (traffic ? traffic.limited_now + traffic.rejected_now - traffic.busy_now : 0);
   return [
     // A slow line has a part in half a minute.
     rate < 1 ? figure(words.number(requests), t.lastMinute) : figure(words.rate(rate), t.perSecond),

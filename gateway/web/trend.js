@@ -104,9 +104,10 @@ export const layersOf = (counts) => STACK.filter((name) => counts[name]).map((na
 export function requestLayers(model) {
   const none = Array(PERIODS.hour.count).fill(0);
   const { calls = none, failed = none } = news.activity[model] ?? {};
-  const { limited = none, rejected = none } = news.traffic[model] ?? {};
+  const { limited = none, rejected = none, busy = none } = news.traffic[model] ?? {};
   return [
-    { name: "error", label: t.error, values: failed },
+    // A busy cluster's responses are in both `failed` and `rejected`.
+    { name: "error", label: t.error, values: failed.map((all, at) => Math.max(0, all - busy[at])) },
     { name: "limited", label: t.rateLimited, values: limited },
     { name: "rejected", label: t.otherRejected, values: rejected },
     { name: "none", label: t.succeeded, values: calls.map((all, at) => Math.max(0, all - failed[at])) },

@@ -1,6 +1,7 @@
 """Rate limits as an operator sets, changes and sees them, on clusters of their own."""
 
 import contextlib
+import json
 import re
 import subprocess
 import threading
@@ -42,6 +43,19 @@ def policy(user):
     """The user's limit, from a route that takes no token."""
     response = user.send("GET", "/v2/models/add/ready")
     return response.status if response.status == 401 else response.headers.get("ratelimit-policy")
+
+
+def next_section(socket, name):
+    """A section of the web UI's feed, when it next changes."""
+    while not (section := json.loads(socket.recv(timeout=30)).get("params", {}).get("result", {}).get(name)):
+        pass
+    return section
+
+
+def assert_feed_counts(user, limited):
+    with user.socket() as socket:
+        socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "gateway.watch"}))
+        user.member.wait_until(lambda: [sum(row["limited"]) for row in next_section(socket, "activity")["traffic"]] == [limited])
 
 
 def counted(members, key):
@@ -87,7 +101,7 @@ class Flood:
 def test_a_key_goes_from_ten_a_second_to_thirty_a_minute_and_back_under_load(tmp_path):
     with two_gateways(tmp_path) as (cluster, press, gate), Prometheus(tmp_path, [press, gate], "500ms") as prometheus:
         key, users = create(cluster, "shop", "--rate", "10")
-        create(cluster, "shop")
+        _, (viewer, _) = create(cluster, "shop")
         prometheus.wait_until(lambda: len(prometheus.query("lineside_key_requests_total")) >= 30)
         before = counted([press, gate], key)
         with Flood(users) as flood:
@@ -100,6 +114,7 @@ def test_a_key_goes_from_ten_a_second_to_thirty_a_minute_and_back_under_load(tmp
         statuses = Counter(status for *_, status, _ in flood.responses)
         assert set(statuses) == {200, 429}
         assert counted([press, gate], key) - before == {"ok": statuses[200], "limited": statuses[429]}
+        assert_feed_counts(viewer, statuses[429])
         for gateway in ["press", "gate"]:
             assert_within_buckets([response[1:] for response in flood.responses if response[0] == gateway])
 
@@ -156,6 +171,23 @@ def test_an_open_socket_gets_the_new_limit_and_a_key_changes_none_beyond_its_own
     assert re.search(rf"^{key} .* 6030/min, burst 101$", press.run("keys", "list").stdout, re.M)
 
 
+def test_calls_of_a_socket_jobs_and_logins_count_once(press, with_key, samples):
+    user = with_key("counted", "--rate", "1/h", "--burst", "30")
+    key = user.call("auth.whoami")["id"]
+    before = counted([press], key)
+    job = press.post(*INFER[1:], {"X-Api-Key": user.key, "Prefer": "respond-async, wait=20"})
+    assert job.status == 200 and counted([press], key) - before == {"ok": 1}
+    with user.socket() as socket:
+        before = counted([press], key)
+        limited = limited_calls(socket, 30)
+        assert 0 < limited < 30 and counted([press], key) - before == {"ok": 30 - limited, "limited": limited}
+
+    code = press.command("login")["url"].partition("#code=")[2]
+    session, before = User(press, press.call("/v1/login", {"code": code})["key"]), counted([press], "login")
+    session.call("auth.whoami")
+    assert counted([press], "login") - before == {"ok": 1}
+
+
 def test_a_new_key_comes_with_warnings_of_what_keeps_it_from_working(press, samples):
     said = press.run("keys", "create", "--name", "typo", "--model", "surface-defekts", "--model", "surface-*").stderr
     assert "keys are still optional" in said and said.count("no model matches") == 1
@@ -200,6 +232,10 @@ def test_an_earlier_gateway_never_reads_a_key_as_unlimited_and_an_earlier_ca_hos
         _, (_, old) = create(cluster, "half", "--rate", "0.5")
         assert policy(old) == '"client";q=1;w=1'
         key, (_, old) = create(cluster, "shop", "--rate", "2")
+        # The earlier gateway's page still gets the load of the newer one.
+        with create(cluster, "viewer")[1][1].socket() as socket:
+            socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "gateway.watch"}))
+            gate.wait_until(lambda: len(next_section(socket, "path")["gateways"]) == 2)
         with old.socket() as socket:
             done = press.run("keys", "update", "shop", "--rate", "30/min")
             assert done.returncode == 0 and 'the gateway "gate" runs an earlier release' in done.stderr

@@ -116,6 +116,14 @@ testOutsidePlant("an error that was retried is in both lists", async () => {
   await tab.context().close();
 });
 
+testOutsidePlant("a request that found the cluster busy is charted as rejected, and not as an error too", async () => {
+  const last = (count) => [...Array(59).fill(0), count];
+  const edited = { calls: last(9), failed: last(6), busy: last(4) };
+  const tab = await openEdited("models/add", (name, value) => (Array.isArray(value) && edited[name]) || value);
+  await tab.locator(".chart .legend").getByText(/^error 2$/i).waitFor();
+  await tab.context().close();
+});
+
 testOutsidePlant("the views work without the fields that an earlier release lacks", async () => {
   const tab = await openEdited("models/add", (name, value) => (/^(traffic|kinds|other_ids|(limited|rejected)(_now)?)$/.test(name) ? undefined : value));
   await tab.locator(".chart .legend").getByText("succeeded").waitFor();

@@ -2,6 +2,8 @@
 
 import asyncio
 import queue
+import re
+from collections import Counter
 from dataclasses import replace
 
 import grpc as grpcio
@@ -11,7 +13,7 @@ import tritonclient.grpc as triton
 import tritonclient.grpc.aio as triton_aio
 from clients import triton_client
 from harness import free_port
-from harness.plant import IS_PLANT
+from harness.plant import IS_PLANT, client_key
 from tensors import VALUES, same
 from tritonclient.utils import InferenceServerException
 
@@ -92,6 +94,27 @@ def test_a_stream_answers_each_request(client):
         got[result.get_response().id] = result.as_numpy("sum").item()
     client.stop_stream()
     assert got == {str(at): at + 1.0 for at in range(20)}
+
+
+def test_each_call_and_each_message_of_a_stream_counts_once_for_its_key(grpc, cluster):
+    client, key = triton.InferenceServerClient(grpc), client_key(cluster.founder, "--model", "add")
+    headers, answers = {"x-api-key": key}, queue.Queue()
+
+    def counts():
+        lines = cluster.founder.fetch("/metrics").body.decode()
+        found = re.findall(rf'^lineside_key_requests_total{{key="{key.split("_")[1]}",result="(\w+)"}} (\d+)$', lines, re.M)
+        return Counter({result: int(count) for result, count in found})
+
+    before = counts()
+    client.infer("add", addends(triton, 1.0, 2.0), headers=headers)
+    with pytest.raises(InferenceServerException, match="PERMISSION_DENIED"):
+        client.infer("echo", echo(triton), headers=headers)
+    client.start_stream(callback=lambda _, error: answers.put(error), headers=headers)
+    for inputs in [addends(triton, 1.0, 2.0), addends(triton, 1.0, 2.0), addends(triton, 1.0, 2.0)[:1]]:
+        client.async_stream_infer("add", inputs)
+    assert [answers.get(timeout=20) is None for _ in range(3)].count(True) == 2
+    client.stop_stream()
+    assert counts() - before == {"ok": 3, "denied": 1, "rejected": 1}
 
 
 def test_a_stream_carries_a_sequence(client):

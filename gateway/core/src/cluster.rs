@@ -297,10 +297,14 @@ pub struct ModelTraffic {
     pub limited: Vec<u64>,
     /// All other rejected requests.
     pub rejected: Vec<u64>,
+    /// Those of `rejected` that ended as `BUSY`, and that the model's activity counts as failed too.
+    pub busy: Vec<u64>,
     /// `limited` in the last minute.
     pub limited_now: u64,
     /// `rejected` in the last minute.
     pub rejected_now: u64,
+    /// `busy` in the last minute.
+    pub busy_now: u64,
     /// The median latency, or 0 in a minute without a response.
     pub p50_us: Vec<u64>,
     pub p99_us: Vec<u64>,

@@ -222,6 +222,11 @@ impl Metrics {
         self.inferences.totals()
     }
 
+    /// Returns each model's `BUSY` inferences since the start, which are both rejections and part of [`Totals::failed`].
+    pub fn busy_inferences(&self) -> Vec<(ModelName, u64)> {
+        self.inferences.busy()
+    }
+
     /// Encodes all metrics as text, with the cluster's current state.
     ///
     /// `web` is the time until the HTTPS certificate expires: `None` without HTTPS, and zero before the first

@@ -20,14 +20,31 @@ pub(super) struct Reading {
 /// The counters of one model, or of the gateway, since the start.
 #[derive(Clone)]
 struct Counters {
-    limited: u64,
-    rejected: u64,
+    rejections: Rejections,
     times: [u32; STEPS],
 }
 
 impl Default for Counters {
     fn default() -> Self {
-        Self { limited: 0, rejected: 0, times: [0; STEPS] }
+        Self { rejections: Rejections::default(), times: [0; STEPS] }
+    }
+}
+
+/// Numbers of rejected requests, as [`ModelTraffic`] names them.
+#[derive(Clone, Copy, Default)]
+struct Rejections {
+    limited: u64,
+    rejected: u64,
+    busy: u64,
+}
+
+impl Rejections {
+    const fn since(self, before: Self) -> Self {
+        Self {
+            limited: self.limited.saturating_sub(before.limited),
+            rejected: self.rejected.saturating_sub(before.rejected),
+            busy: self.busy.saturating_sub(before.busy),
+        }
     }
 }
 
@@ -35,7 +52,10 @@ impl Reading {
     pub(super) fn of(metrics: &Metrics) -> Self {
         let mut models = BTreeMap::<String, Counters>::new();
         for (name, (limited, rejected)) in metrics.model_rejections() {
-            models.insert(name, Counters { limited, rejected, ..Counters::default() });
+            models.entry(name).or_default().rejections = Rejections { limited, rejected, busy: 0 };
+        }
+        for (name, busy) in metrics.busy_inferences() {
+            models.entry(name.as_str().to_owned()).or_default().rejections.busy = busy;
         }
         for (name, totals) in metrics.totals() {
             models.entry(name.as_str().to_owned()).or_default().times = totals.times;
@@ -45,7 +65,7 @@ impl Reading {
 
     fn gateway(&self) -> Counters {
         let (limited, rejected) = (self.load.limited.unwrap_or(0), self.load.rejected.unwrap_or(0));
-        Counters { limited, rejected, ..Counters::default() }
+        Counters { rejections: Rejections { limited, rejected, busy: 0 }, ..Counters::default() }
     }
 }
 
@@ -58,8 +78,8 @@ pub(super) struct Traffic {
 
 #[derive(Default)]
 struct History {
-    /// The limited and the rejected requests at the last readings, oldest first.
-    readings: VecDeque<(u64, u64)>,
+    /// The last readings, oldest first.
+    readings: VecDeque<Rejections>,
     /// The counters at the start of the current minute.
     before: Counters,
     /// The completed minutes, oldest first.
@@ -67,8 +87,7 @@ struct History {
 }
 
 struct Minute {
-    limited: u64,
-    rejected: u64,
+    rejections: Rejections,
     p50_us: u64,
     p99_us: u64,
 }
@@ -84,8 +103,8 @@ impl Traffic {
 
     /// Returns the gateway's load and traffic. `reading` has the current counters.
     pub(super) fn report(&self, reading: Reading) -> GatewayReport {
-        let (mut load, (limited, rejected)) = (reading.load, self.gateway.last_minute(&reading.gateway()));
-        (load.limited_now, load.rejected_now) = (Some(limited), Some(rejected));
+        let (mut load, recent) = (reading.load, self.gateway.last_minute(&reading.gateway()));
+        (load.limited_now, load.rejected_now) = (Some(recent.limited), Some(recent.rejected));
         let empty = History::default();
         let models = reading
             .models
@@ -100,7 +119,7 @@ impl Traffic {
 
 impl History {
     fn tick(&mut self, counters: Counters, ends_minute: bool) {
-        self.readings.push_back((counters.limited, counters.rejected));
+        self.readings.push_back(counters.rejections);
         if self.readings.len() > READINGS {
             self.readings.pop_front();
         }
@@ -115,18 +134,15 @@ impl History {
 
     fn current_minute(&self, now: &Counters) -> Minute {
         Minute {
-            limited: now.limited.saturating_sub(self.before.limited),
-            rejected: now.rejected.saturating_sub(self.before.rejected),
+            rejections: now.rejections.since(self.before.rejections),
             p50_us: percentile(50, &self.before.times, &now.times),
             p99_us: percentile(99, &self.before.times, &now.times),
         }
     }
 
-    /// Returns the limited and the rejected requests of the last minute.
-    fn last_minute(&self, now: &Counters) -> (u64, u64) {
+    fn last_minute(&self, now: &Counters) -> Rejections {
         // Until the first reading is a minute old, what it has counted belongs to the last minute too.
-        let (limited, rejected) = if self.readings.len() == READINGS { self.readings[0] } else { (0, 0) };
-        (now.limited.saturating_sub(limited), now.rejected.saturating_sub(rejected))
+        if self.readings.len() == READINGS { now.rejections.since(self.readings[0]) } else { now.rejections }
     }
 
     fn report(&self, name: String, now: &Counters) -> ModelTraffic {
@@ -136,9 +152,12 @@ impl History {
         };
         let mut model = ModelTraffic::default();
         model.name = name;
-        (model.limited, model.rejected) = (row(|minute| minute.limited), row(|minute| minute.rejected));
+        model.limited = row(|minute| minute.rejections.limited);
+        model.rejected = row(|minute| minute.rejections.rejected);
+        model.busy = row(|minute| minute.rejections.busy);
         (model.p50_us, model.p99_us) = (row(|minute| minute.p50_us), row(|minute| minute.p99_us));
-        (model.limited_now, model.rejected_now) = self.last_minute(now);
+        let Rejections { limited, rejected, busy } = self.last_minute(now);
+        (model.limited_now, model.rejected_now, model.busy_now) = (limited, rejected, busy);
         model
     }
 }
@@ -158,10 +177,12 @@ pub(super) fn merge(models: impl Iterator<Item = ModelTraffic>) -> Vec<ModelTraf
         };
         combine(&mut own.limited, &model.limited, u64::saturating_add);
         combine(&mut own.rejected, &model.rejected, u64::saturating_add);
+        combine(&mut own.busy, &model.busy, u64::saturating_add);
         combine(&mut own.p50_us, &model.p50_us, u64::max);
         combine(&mut own.p99_us, &model.p99_us, u64::max);
         own.limited_now = own.limited_now.saturating_add(model.limited_now);
         own.rejected_now = own.rejected_now.saturating_add(model.rejected_now);
+        own.busy_now = own.busy_now.saturating_add(model.busy_now);
     }
     all.into_values().collect()
 }
@@ -174,7 +195,8 @@ mod tests {
 
     /// Returns the counters after 15 limited requests, 2 rejected ones and a response in this latency bucket.
     fn reading(bucket: usize) -> Reading {
-        let mut counters = Counters { limited: 15, rejected: 2, ..Counters::default() };
+        let rejections = Rejections { limited: 15, rejected: 2, busy: 1 };
+        let mut counters = Counters { rejections, ..Counters::default() };
         counters.times[bucket] = 1;
         let mut load = Metrics::default().load();
         load.limited = Some(16);
@@ -199,7 +221,7 @@ mod tests {
     fn gateways_add_their_rejections_and_keep_the_highest_latency() {
         let all =
             merge([20, 16].into_iter().flat_map(|bucket| Traffic::default().report(reading(bucket)).traffic));
-        assert_eq!((all.len(), all[0].limited[59], all[0].rejected_now), (1, 30, 4));
+        assert_eq!((all.len(), all[0].limited[59], all[0].rejected_now, all[0].busy[59]), (1, 30, 4, 2));
         assert_eq!((all[0].p50_us[59], all[0].p99_us[59]), (longest(20), longest(20)));
     }
 }

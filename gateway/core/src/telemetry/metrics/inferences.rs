@@ -207,9 +207,13 @@ impl Default for Results {
 }
 
 impl Results {
-    fn count(&self, fault: Option<FaultCode>) {
+    fn of(&self, fault: Option<FaultCode>) -> &AtomicU64 {
         let at = fault.and_then(|fault| FaultCode::ALL.iter().position(|code| *code == fault));
-        self.0[at.map_or(0, |at| at + 1)].fetch_add(1, Relaxed);
+        &self.0[at.map_or(0, |at| at + 1)]
+    }
+
+    fn count(&self, fault: Option<FaultCode>) {
+        self.of(fault).fetch_add(1, Relaxed);
     }
 
     /// Each result's name with its count.
@@ -268,6 +272,13 @@ impl Inferences {
     pub(super) fn totals(&self) -> Vec<(ModelName, Totals)> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known.iter().map(|(name, model)| (name.clone(), model.totals())).collect()
+    }
+
+    /// Returns how many of each model's inferences have ended as `BUSY`.
+    pub(super) fn busy(&self) -> Vec<(ModelName, u64)> {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let busy = |model: &ModelCounters| model.results.of(Some(FaultCode::Busy)).load(Relaxed);
+        known.iter().map(|(name, model)| (name.clone(), busy(model))).collect()
     }
 }
 
