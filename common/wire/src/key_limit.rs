@@ -189,7 +189,6 @@ impl KeyLimit {
     ///
     /// # Errors
     /// The update changes nothing, or sets a burst without a rate.
-    #[expect(clippy::option_option, reason = "a field is kept, reset or set")]
     pub fn updated(
         current: Option<Self>,
         rate: Option<Option<Rate>>,
