@@ -20,6 +20,7 @@ use std::{
 };
 
 use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_util::text::printable;
 use lineside_wire::{MemberState, NodeId, Role, Standing};
 use tokio::time::Instant;
 
@@ -259,7 +260,7 @@ impl MemberFile {
 
 /// Truncates a name and replaces control characters, so that it fits one line.
 fn sanitize_name(name: &str) -> String {
-    name.chars().take(NAME_CHARACTERS_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
+    printable(&name.chars().take(NAME_CHARACTERS_MAX).collect::<String>())
 }
 
 fn encode(members: &Members) -> Vec<u8> {

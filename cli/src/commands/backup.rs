@@ -13,6 +13,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use lineside_backup::{Attempts, BackupError, Destination, Gap, Status, StatusFile, Summary};
+use lineside_util::text::printable;
 use serde_json::{Value, json};
 
 use self::access::{failure, with_watchdog};
@@ -177,7 +178,7 @@ fn describe_gap(gap: &Gap) -> String {
         None if gap.has_copy => format!("{gap}, from an earlier backup of unknown date"),
         None => gap.to_string(),
     };
-    text.replace(char::is_control, "?")
+    printable(&text)
 }
 
 /// Returns the notes of a backup that are not about its gaps.

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_diagnosis::redundancy::{Holdings, Loss, LossKind, MachineLosses, losses};
+use lineside_util::text::printable;
 use lineside_wire::{Empty, MemberRow, ModelState, NodeId, wall_clock};
 use tokio::time::timeout;
 
@@ -101,6 +102,7 @@ fn warn<'a>(when: &str, losses: impl Iterator<Item = &'a Loss>) {
     let models: Vec<_> = models.iter().map(|loss| loss.name.clone()).collect();
     let models =
         (!models.is_empty()).then(|| format!("the only replica of {}", output::abbreviated_list(&models)));
+    // Names come from other machines.
     for what in models.iter().chain(others.iter().map(|loss| &loss.what)) {
         output::note(printable(&format!("warning: {when}, the cluster lacks {what}")));
     }
@@ -111,7 +113,7 @@ pub(super) fn text(machines: &[MachineLosses]) -> String {
     let mut text = String::new();
     for MachineLosses { name, losses, .. } in machines {
         let lacks = if losses.is_empty() { " nothing" } else { "" };
-        // Writing to a String cannot fail.
+        // Names come from other machines. Writing to a String cannot fail.
         let _ = writeln!(text, "\nwithout {}, the cluster would lack{lacks}", printable(name));
         // Consecutive losses with the same remedy share one `fix` line.
         for group in losses.chunk_by(|first, second| first.remedy == second.remedy) {
@@ -122,9 +124,4 @@ pub(super) fn text(machines: &[MachineLosses]) -> String {
         }
     }
     text
-}
-
-/// Replaces control characters, since names come from other machines.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_client::{Client, Standing};
 use lineside_gateway::time::unix_ms;
+use lineside_util::text::printable;
 use lineside_wire::{Empty, MemberRow, gateway_method::REQUESTS_LIST, wall_clock};
 use serde::{Deserialize, Serialize};
 
@@ -254,10 +255,7 @@ impl Request {
         }
         lines.push(("total", time_us(self.total_us)));
         lines.retain(|(_, text)| !text.is_empty());
-        lines
-            .iter()
-            .map(|(name, text)| format!("{name:10}{}\n", text.replace(char::is_control, "?")))
-            .collect()
+        lines.iter().map(|(name, text)| format!("{name:10}{}\n", printable(text))).collect()
     }
 }
 

@@ -12,6 +12,7 @@ use lineside_client::{AskError, Client, Standing};
 use lineside_gateway::stations::{ActiveMember, Part, StationList, SwitchParams, TriggerParams};
 use lineside_member::PairChange;
 use lineside_mesh::Destination;
+use lineside_util::text::one_line;
 use lineside_wire::{Empty, MemberRow};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
@@ -233,7 +234,7 @@ async fn show(client: &Client, gateway: &MemberRow, name: &str, format: Format) 
     let mut list = stations(client, gateway).await?;
     list.stations.retain(|row| row.get("name").is_some_and(|own| own == name));
     let Some(station) = list.stations.first().cloned().map(Value::Object) else {
-        let what = format!("there is no station {}", name.replace(char::is_control, " "));
+        let what = format!("there is no station {}", one_line(name));
         return Err(Failure::new(
             Exit::Failure,
             what,
@@ -293,7 +294,7 @@ async fn switch(client: &Client, gateway: &MemberRow, params: &SwitchParams, for
 }
 
 fn write_active(active: &ActiveMember, format: Format) -> Outcome {
-    format.write(format!("{} is active\n", active.member.replace(char::is_control, " ")), active)?;
+    format.write(format!("{} is active\n", one_line(&active.member)), active)?;
     Ok(Exit::Ok)
 }
 
@@ -429,7 +430,7 @@ fn cell(value: &Value) -> String {
     if value.is_null() {
         return "-".to_owned();
     }
-    value.as_str().map_or_else(|| value.to_string(), |text| text.replace(char::is_control, " "))
+    value.as_str().map_or_else(|| value.to_string(), one_line)
 }
 
 #[cfg(test)]

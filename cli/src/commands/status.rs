@@ -16,6 +16,7 @@ use lineside_diagnosis::{
     redundancy::{MachineLosses, losses},
     subject,
 };
+use lineside_util::text::printable;
 use lineside_wire::{ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, wall_clock};
 use serde::Serialize;
 
@@ -185,11 +186,8 @@ impl Status {
         } else {
             format!("the CA key is on {}", self.authorities.join(", "))
         };
-        let executions: Vec<_> = self
-            .execution
-            .iter()
-            .map(|execution| execution.to_string().replace(char::is_control, "?"))
-            .collect();
+        let executions: Vec<_> =
+            self.execution.iter().map(|execution| printable(&execution.to_string())).collect();
         let on = if executions.is_empty() {
             String::new()
         } else {
@@ -200,7 +198,7 @@ impl Status {
              {models} ready\n{on}load     {in_flight} in flight, {slots} slots\ngateways {gateways}\n\
              stations {}\ntrust    list version {}, {authorities}\n",
             cluster.short(),
-            self.answered_by_name.replace(|c: char| c.is_control(), "?"),
+            printable(&self.answered_by_name),
             self.member_counts,
             self.stations,
             self.trust,
@@ -218,7 +216,7 @@ impl Status {
         let notes = self.notes.iter().map(|note| (if is_urgent(note) { "warning" } else { "note" }, note));
         for (kind, line) in lines.chain(notes) {
             // Names and reasons come from other machines.
-            let line = line.replace(|c: char| c.is_control(), "?");
+            let line = printable(line);
             writeln!(text, "{kind:<7}  {line}").expect("writing to memory does not fail");
         }
         text + &redundancy::text(self.redundancy.as_deref().unwrap_or_default())

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, presets::NOTHING};
+use lineside_util::text::printable;
 
 /// A header and rows. Never wrapped, so that `grep` and `awk` see one row per line.
 pub(crate) struct Table(comfy_table::Table);
@@ -35,9 +36,7 @@ impl Table {
 
     /// Adds a row. Control characters, which names from other machines may hold, are written as `?`.
     pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        self.0.add_row(cells.map(|cell| {
-            if cell.is_empty() { "-".to_owned() } else { cell.replace(|c: char| c.is_control(), "?") }
-        }));
+        self.0.add_row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { printable(&cell) }));
     }
 }
 

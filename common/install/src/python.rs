@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use lineside_util::text::excerpt;
+
 use super::{
     package::PackageFile,
     process::{ProcessOutput, RunError, run},
@@ -162,7 +164,7 @@ pub fn last_line(text: &str) -> String {
     /// Enough for a sentence and a path, too little to fill a screen.
     const CHARS_MAX: usize = 300;
     let line = text.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no error output");
-    line.chars().filter(|c| !c.is_control()).take(CHARS_MAX).collect()
+    excerpt(line, CHARS_MAX)
 }
 
 #[cfg(test)]

@@ -2,5 +2,6 @@
 
 pub mod backoff;
 pub mod spelling;
+pub mod text;
 pub mod time;
 pub mod varint;

@@ -32,6 +32,7 @@ use std::{
 };
 
 use lineside_disk::FileWorker;
+use lineside_util::text::printable;
 use tokio::{
     sync::{
         Notify,
@@ -288,7 +289,7 @@ impl Link for Folder {
             Ok(delivery) => Ok(delivery),
             // As long as the folder exists, one failed write does not mean that the others will fail.
             Err(error) => {
-                let name = name.to_string_lossy().replace(char::is_control, "?");
+                let name = printable(&name.to_string_lossy());
                 self.check_readable()
                     .await
                     .map(|()| Delivery::RetryLater(format!("{name} cannot get its result: {error}")))

@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use lineside_disk::text::{self, NotText};
 use lineside_jobs::Request;
+use lineside_util::text::one_line;
 use lineside_wire::{PART_BYTES_MAX, PART_HEADER};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json, value::RawValue};
@@ -199,7 +200,7 @@ fn scalar(value: &RawValue) -> Option<String> {
 /// Returns the header for a part number. A long one is shortened to its end, which distinguishes files, so that no file
 /// fails because of its name.
 pub(crate) fn part_header(part: &str) -> Option<(String, String)> {
-    let part = part.replace(char::is_control, " ");
+    let part = one_line(part);
     let start = (part.len().saturating_sub(PART_BYTES_MAX)..).find(|at| part.is_char_boundary(*at))?;
     Some(part[start..].trim())
         .filter(|part| !part.is_empty())

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_util::text::excerpt;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::{
@@ -306,7 +307,7 @@ fn last_error(directory: &Path, pid: u32) -> String {
     let errors = read_tail(&directory.join(ERRORS)).unwrap_or_default();
     let stderr_line = errors.lines().map(str::trim).find(|line| !line.is_empty());
     let detail = stderr_line.or_else(|| errors_in_log.next_back()).unwrap_or("no reason given");
-    detail.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
+    excerpt(detail, REASON_CHARS_MAX)
 }
 
 fn read_tail(path: &Path) -> io::Result<String> {

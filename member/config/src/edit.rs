@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use lineside_util::text::printable;
 use toml::Value;
 
 use crate::{
@@ -38,7 +39,7 @@ pub fn unset(keys: &[String]) -> Result<String, InvalidConfig> {
     let is_unknown = |(key, _): &(&String, usize)| KEYS.iter().all(|known| known.path() != **key);
     let mistake = |(key, line): (&String, usize)| Mistake::UnknownKey {
         place: Origin::File { file: ARGUMENTS.into(), line },
-        key: key.replace(char::is_control, "?"),
+        key: printable(key),
         suggestion: suggest(key).map(Key::path),
     };
     fail_on(keys.iter().zip(1..).filter(is_unknown).map(mistake).collect())?;

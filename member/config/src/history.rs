@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use lineside_util::text::one_line;
 use lineside_wire::SettingsRevision;
 use toml::{Table, Value};
 
@@ -18,7 +19,7 @@ const STAMP_PREFIX: &str = "# Pushed at ";
 /// Appends the time and the author to the text of a push.
 pub fn stamped(text: &str, time: &str, author: &str) -> String {
     let gap = if text.ends_with('\n') { "" } else { "\n" };
-    format!("{text}{gap}{STAMP_PREFIX}{time} by {}\n", author.replace(char::is_control, " "))
+    format!("{text}{gap}{STAMP_PREFIX}{time} by {}\n", one_line(author))
 }
 
 /// Returns the time and the author of a revision, if it has them.

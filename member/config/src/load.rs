@@ -261,7 +261,7 @@ impl Loader {
             Ok(table) => table.into_inner(),
             Err(error) => {
                 let span = error.span().unwrap_or_default();
-                let reason = with_hint(&one_line(error.message()), &text, span.start);
+                let reason = with_hint(&collapse_whitespace(error.message()), &text, span.start);
                 return self.mistakes.push(Mistake::Syntax { place: place(span), reason });
             }
         };
@@ -590,6 +590,6 @@ fn is_misspelled_setting(variable: &str) -> bool {
     })
 }
 
-fn one_line(text: &str) -> String {
+fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

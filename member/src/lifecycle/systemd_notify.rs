@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_util::text::excerpt;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Maximum length of the status, so that `systemctl status` shows it on one line.
@@ -135,7 +136,7 @@ impl SystemdNotifier {
 
     /// Sets the human-readable status line.
     pub(crate) fn status(&self, text: &str) {
-        let line: String = text.chars().filter(|c| !c.is_control()).take(STATUS_CHARS_MAX).collect();
+        let line = excerpt(text, STATUS_CHARS_MAX);
         self.send(&format!("STATUS={line}"));
     }
 

@@ -12,6 +12,7 @@ use std::{
 };
 
 use lineside_node_repository::clipped;
+use lineside_util::text::one_line;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use tokio::time::Instant;
 
@@ -171,11 +172,9 @@ pub fn hear(from: &mpsc::Receiver<Vec<u8>>) -> String {
 
 /// Joins the last non-empty lines of an output into one line.
 pub fn last_words(log: &str) -> String {
-    let printable = |c: char| if c.is_control() { ' ' } else { c };
     let lines: Vec<_> = log.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let last = &lines[lines.len().saturating_sub(TAIL_LINES_MAX)..];
-    let text: String = last.join(" / ").chars().map(printable).collect();
-    clipped(&text, TAIL_CHARS_MAX)
+    clipped(&one_line(&last.join(" / ")), TAIL_CHARS_MAX)
 }
 
 /// Describes an exit status: `signal 8, SIGFPE`, or `code 1`.

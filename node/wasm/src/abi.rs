@@ -8,6 +8,7 @@
 
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::RunError;
+use lineside_util::text::one_line;
 use lineside_wire::{AlignedBuffer, Datatype, Limits, RANK_MAX, Shape, Tensor, TensorSpec};
 
 const WORD_BYTES: usize = 4;
@@ -168,7 +169,7 @@ fn error_text(memory: &[u8], result: usize) -> Result<String, String> {
     let text = slice(memory, address as usize, bytes as usize)?;
     let text = String::from_utf8_lossy(&text[..text.len().min(ERROR_BYTES_MAX + 1)]);
     // A line break could forge a line of the log.
-    Ok(clipped(&text.replace(char::is_control, " "), ERROR_BYTES_MAX))
+    Ok(clipped(&one_line(&text), ERROR_BYTES_MAX))
 }
 
 fn words<const N: usize>(memory: &[u8], address: usize) -> Result<[u32; N], String> {

@@ -4,6 +4,7 @@
 //! text gets a leading apostrophe.
 
 use lineside_records::Record;
+use lineside_util::text::one_line;
 use time::UtcDateTime;
 
 /// The media type of the file.
@@ -136,7 +137,7 @@ pub fn timestamp(time_ms: u64) -> String {
 
 /// A cell that a spreadsheet shows as it is written.
 fn text(value: &str) -> String {
-    let value = value.replace(char::is_control, " ");
+    let value = one_line(value);
     let mut cell = String::from(if is_kept(&value) { "" } else { "'" });
     for (index, piece) in value.split(';').enumerate() {
         if index > 0 {

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use lineside_records::{Record, Verdict};
+use lineside_util::text::one_line;
 use serde_json::Value;
 
 use crate::label::{Labelled, LabelledBy, Model, Unlabelled, decided, hash, name_of};
@@ -117,7 +118,7 @@ impl Labeller {
         for id in 0..seen.max(self.model.label_count).clamp(1, CLASSES_MAX) {
             let name = self.names.get(&id).cloned().unwrap_or_else(|| format!("class_{id}"));
             // A JSON string is one in YAML too, and is never read as a number or as `no`.
-            let _ = writeln!(text, "  {id}: {}", Value::from(name.replace(char::is_control, " ")));
+            let _ = writeln!(text, "  {id}: {}", Value::from(one_line(&name)));
         }
         text
     }

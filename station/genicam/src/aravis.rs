@@ -13,6 +13,7 @@ use std::{
 };
 
 use libloading::Library;
+use lineside_util::text::one_line;
 use serde::Serialize;
 
 const LIBRARY: &str = if cfg!(target_os = "macos") { "libaravis-0.8.0.dylib" } else { "libaravis-0.8.so.0" };
@@ -492,5 +493,5 @@ unsafe fn copied(text: Text) -> String {
         return String::new();
     }
     // SAFETY: as the caller has promised.
-    unsafe { CStr::from_ptr(text) }.to_string_lossy().replace(char::is_control, " ")
+    one_line(&unsafe { CStr::from_ptr(text) }.to_string_lossy())
 }

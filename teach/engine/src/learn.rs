@@ -17,6 +17,7 @@ use lineside_teach::{
     Backbone, Contrast, Example, Examples, Label, Layout, Lesson, MatcherInputs, Measurements, Plan, Region,
     Runner, graphs, typical_size,
 };
+use lineside_util::text::printable;
 use lineside_wire::{Datatype, Tensor, image_check::Measures};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -133,7 +134,7 @@ impl Teacher<'_> {
                 Err(reason) => {
                     // The report names only the first few.
                     let line = format!("left out {}: {reason}", example.name);
-                    self.progress.stage(&line.replace(char::is_control, "?"));
+                    self.progress.stage(&printable(&line));
                     examples.reject(&example.sha256, reason);
                 }
             }

@@ -8,6 +8,7 @@ use std::{
 use lineside_teach::{
     Backbone, Example, Examples, GOOD_MIN, Label, Plan, Region, Report, SIZE, Switches, THRESHOLD,
 };
+use lineside_util::text::printable;
 use lineside_wire::{ModelName, ModelVersion};
 use serde::{Deserialize, Serialize};
 
@@ -170,7 +171,7 @@ impl Request {
     fn check_counts(&self, examples: &Examples) -> Result<(), Error> {
         let [good, bad] = [Label::Good, Label::Bad].map(|label| examples.with_label(label).len());
         let left_out = examples.left_out.iter().map(|image| format!("{} ({})", image.name, image.reason));
-        let left_out = first(&Vec::from_iter(left_out)).replace(char::is_control, "?");
+        let left_out = printable(&first(&Vec::from_iter(left_out)));
         let why = if left_out.is_empty() { left_out } else { format!("left out: {left_out}") };
         if good < GOOD_MIN {
             let what = format!("there are {good} good images, and teaching needs at least {GOOD_MIN}");

@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Formatter};
 
+use lineside_util::text::printable;
+
 use super::{Report, chart::chart};
 use crate::{
     Check, Example, Origin, THRESHOLD,
@@ -71,7 +73,7 @@ impl Report {
             writeln!(f, "after you have checked that it holds all of every part.")?;
         }
         writeln!(f, "One part takes {:.0} ms on one core of the machine that taught.", self.part_ms)?;
-        self.notes.iter().try_for_each(|note| writeln!(f, "{}", printable(note, NOTE_BYTES_MAX)))
+        self.notes.iter().try_for_each(|note| writeln!(f, "{}", abridged(note, NOTE_BYTES_MAX)))
     }
 
     fn blind_spots(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -170,7 +172,7 @@ fn list(f: &mut Formatter<'_>, title: &str, mut entries: impl Iterator<Item = St
         if at == 0 {
             writeln!(f, "\n{title}:")?;
         }
-        writeln!(f, "  {}", printable(&entry, ENTRY_BYTES_MAX))?;
+        writeln!(f, "  {}", abridged(&entry, ENTRY_BYTES_MAX))?;
     }
     match entries.count() {
         0 => Ok(()),
@@ -179,7 +181,7 @@ fn list(f: &mut Formatter<'_>, title: &str, mut entries: impl Iterator<Item = St
 }
 
 /// A file's name may hold anything.
-fn printable(text: &str, bytes_max: usize) -> String {
+fn abridged(text: &str, bytes_max: usize) -> String {
     let end = text.floor_char_boundary(bytes_max);
-    text[..end].replace(char::is_control, "?") + if end < text.len() { "..." } else { "" }
+    printable(&text[..end]) + if end < text.len() { "..." } else { "" }
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use lineside_backup::{Destination, Gap};
+use lineside_util::text::printable;
 use lineside_wire::Role;
 
 use super::{
@@ -112,7 +113,7 @@ impl RestoreArgs {
             output::note(format_args!("the backup is incomplete: {}", describe_gap(gap)));
         }
         for name in &lost {
-            output::note(format_args!("damaged, and not restored: {}", name.replace(char::is_control, "?")));
+            output::note(format_args!("damaged, and not restored: {}", printable(name)));
         }
         for note in other_notes(backup, &gaps).chain(notes) {
             output::note(format_args!("note: {note}"));

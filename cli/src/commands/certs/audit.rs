@@ -4,6 +4,7 @@ use std::{fs, io, path::Path};
 
 use clap::Args;
 use lineside_certs::AUTHORITY_DIRECTORY;
+use lineside_util::text::printable;
 
 use crate::{
     exit::{Exit, Failure, Outcome},
@@ -90,7 +91,7 @@ fn tail(log: &str, lines: usize) -> String {
     let all: Vec<_> = log.lines().collect();
     let from = if lines == 0 { 0 } else { all.len().saturating_sub(lines) };
     // The log contains names that joining machines chose, which must not control the terminal.
-    all[from..].iter().map(|line| line.replace(|c: char| c.is_control(), "?") + "\n").collect()
+    all[from..].iter().map(|line| printable(line) + "\n").collect()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use clap::Args;
 use lineside_certs::{Credentials, Identity, IssuedRow, Subject, roles};
 use lineside_client::{Client, Standing};
 use lineside_mesh::{CallFailure, Destination, Outbound};
+use lineside_util::text::printable;
 use lineside_wire::{Empty, FaultCode, MemberRow, NodeId, PayloadBuilder, Role, decode_part};
 use tokio::time::timeout;
 
@@ -55,7 +56,7 @@ impl AddHostArgs {
             client.close().await;
             added
         })?;
-        let name = row.name.replace(char::is_control, "?");
+        let name = printable(&row.name);
         let json =
             serde_json::json!({"node": row.node, "name": name, "encrypted": ca.locked, "problem": problem});
         let Some(problem) = problem else {
@@ -104,7 +105,7 @@ pub(super) fn admitted_elsewhere(config: &Config, issued: &[IssuedRow], now: u64
         node: member.node,
         role: member.role.unwrap_or(Role::Node),
         revoked: is_revoked(&member).then_some(0),
-        name: member.name.replace(char::is_control, "?"),
+        name: printable(&member.name),
         generation: 0,
         issued: 0,
         not_after: u64::MAX,

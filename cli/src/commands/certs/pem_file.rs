@@ -21,6 +21,7 @@ use std::{
 };
 
 use anyhow::anyhow;
+use lineside_util::text::printable;
 
 use crate::exit::{Exit, Failure, OrFail as _};
 
@@ -48,7 +49,7 @@ impl PemFile {
 
     /// Adds a field to the header.
     pub(super) fn with_field(mut self, key: &str, value: impl fmt::Display) -> Self {
-        let value = value.to_string().replace(|c: char| c.is_control(), "?");
+        let value = printable(&value.to_string());
         self.header.push_str(&format!("{key}: {value}\n"));
         self
     }

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
 use lineside_certs::{Identity, IssuedRow, Revoke};
+use lineside_util::text::printable;
 use lineside_wire::NodeId;
 use serde::Serialize;
 
@@ -214,7 +215,7 @@ fn report(headline: &str, revoked: &[IssuedRow], now: u64) -> String {
     for row in revoked {
         let left = until(row.not_after, now);
         let row = format!("{} {} ({}), had {left} left", row.role, row.name, row.serial);
-        text.push_str(&format!("  ended: {}\n", row.replace(|c: char| c.is_control(), "?")));
+        text.push_str(&format!("  ended: {}\n", printable(&row)));
     }
     if revoked.is_empty() {
         text.push_str("  it had no valid certificate from this CA host\n");

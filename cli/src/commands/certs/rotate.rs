@@ -7,6 +7,7 @@ use lineside_certs::{
     AuthorityError, CertificateRequest, IDENTITY_DIRECTORY, Identity, IssuedRow, Rotation, Subject,
 };
 use lineside_client::Standing;
+use lineside_util::text::printable;
 use lineside_wire::{MemberRow, NodeId, Role};
 use serde::Serialize;
 
@@ -275,7 +276,7 @@ impl Progress {
 
 impl OutdatedHolder {
     fn label(&self) -> String {
-        let name = self.name.replace(|c: char| c.is_control(), "?");
+        let name = printable(&self.name);
         format!("{} {name} {}", self.role, self.node.short())
     }
 }

@@ -11,6 +11,7 @@ use lineside_certs::{
     AUTHORITY_DIRECTORY, Authority, CertificateSummary, Clock, IDENTITY_DIRECTORY, Identity, IdentityError,
     Renewal, Trust,
 };
+use lineside_util::text::printable;
 use lineside_wire::{ClusterId, NodeId, Role, TrustList, decode_part};
 use serde::Serialize;
 
@@ -301,7 +302,7 @@ impl CertificateReport {
     fn text(&self, now: u64, clock_behind: Option<Duration>) -> String {
         let mut text = String::new();
         let mut line = |label: &str, value: String| {
-            let value = value.replace(|c: char| c.is_control(), "?");
+            let value = printable(&value);
             writeln!(text, "{label:<12} {value}").expect("writing to memory does not fail");
         };
         if let Some(own) = &self.identity {

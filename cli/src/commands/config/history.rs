@@ -6,6 +6,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
+use lineside_util::text::printable;
 use lineside_wire::{MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, method};
 use serde::Serialize;
 
@@ -260,8 +261,4 @@ fn table(rows: &[Row<'_>]) -> Table {
         );
     }
     table
-}
-
-pub(in crate::commands) fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
 }

@@ -11,6 +11,7 @@ use lineside_client::{AskError, Client, Standing};
 use lineside_diagnosis::redundancy::LossKind;
 use lineside_member::{ApplyError, PairChange, SettingsPush, address_warnings};
 use lineside_station::{Block, StationConfig, TriggerConfig};
+use lineside_util::text::one_line;
 use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Map, Value};
@@ -252,7 +253,7 @@ async fn warn_of_addresses(client: &Client, text: &str) {
         return;
     }
     for warning in address_warnings(&pairs, || stations::current(client)).await {
-        output::note(format_args!("warning: {}", warning.replace(char::is_control, " ")));
+        output::note(format_args!("warning: {}", one_line(&warning)));
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 use lineside_certs::TOKEN_LIFETIME;
 use lineside_gateway::{KeysMode, LOGIN_LIFETIME};
 use lineside_node::{Node, RejectedEntry};
+use lineside_util::text::printable;
 use lineside_wire::{ModelInfo, ModelState, Role, versions::explain};
 use tokio::time::{Instant, sleep};
 
@@ -166,7 +167,7 @@ fn models(
         rejected.iter().map(|RejectedEntry { path, reason }| (path.display().to_string(), reason.clone()));
     let missing: Vec<_> = missing.chain(others).collect();
     for (what, why) in missing.iter().take(NAMED_MAX) {
-        let line = format!("            {what} is not served: {why}").replace(|c: char| c.is_control(), "?");
+        let line = printable(&format!("            {what} is not served: {why}"));
         let _ = writeln!(text, "{line}");
     }
     if missing.len() > NAMED_MAX {

@@ -10,6 +10,7 @@ use lineside_node::{
     Examination, ExamineError, ExaminedModel, ExaminedVersion, Opening, Outlook, examine, examine_one,
     folder_of_graph, runtime,
 };
+use lineside_util::text::printable;
 
 use super::list::{TaskLine, batching_text, size, specs, task_lines};
 use crate::{
@@ -275,7 +276,7 @@ fn facts(text: &mut String, version: &ExaminedVersion, printed: &[String]) {
 
 /// Appends a line. Replaces control characters in the value, which comes from a file and must not control the terminal.
 fn comment(text: &mut String, head: &str, value: &str) {
-    let value = value.replace(|c: char| c.is_control(), "?");
+    let value = printable(value);
     // Writing to a String cannot fail.
     let _ = writeln!(text, "{head}{value}");
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use lineside_client::{Roster, Standing};
+use lineside_util::text::printable;
 pub(crate) use lineside_wire::versions::specs;
 use lineside_wire::{
     EngineInfo, ExecutionInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, Task, TaskInfo,
@@ -309,7 +310,6 @@ pub(super) enum TaskLine {
 
 /// Returns lines for each task, with its settings and their origins, or for the reason that there is none.
 pub(super) fn task_lines(tasks: &[TaskInfo], rejection: &str) -> Vec<TaskLine> {
-    let clean = |text: &str| text.replace(|c: char| c.is_control(), "?");
     let mut facts = Vec::new();
     for TaskInfo { section, kind, settings, .. } in tasks {
         // A truncated member list omits the kinds.
@@ -321,8 +321,8 @@ pub(super) fn task_lines(tasks: &[TaskInfo], rejection: &str) -> Vec<TaskLine> {
     }
     let mut rejection = rejection.lines();
     facts.extend(rejection.next().map(|reason| format!("no task: {reason}")));
-    let facts = facts.iter().map(|fact| TaskLine::Fact(clean(fact)));
-    facts.chain(rejection.map(|command| TaskLine::Command(clean(command)))).collect()
+    let facts = facts.iter().map(|fact| TaskLine::Fact(printable(fact)));
+    facts.chain(rejection.map(|command| TaskLine::Command(printable(command)))).collect()
 }
 
 /// Describes an engine's batching.
@@ -358,7 +358,7 @@ pub(crate) fn size(bytes: u64) -> String {
 /// characters are replaced to protect the terminal.
 fn line(text: &mut String, depth: usize, key: &str, value: &str) {
     if !value.is_empty() {
-        let value = value.replace(|c: char| c.is_control(), "?");
+        let value = printable(value);
         let _ = writeln!(text, "{:1$}{key}: {value}", "", depth * 2);
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use lineside_certs::roles;
 use lineside_client::AskError;
+use lineside_util::text::printable;
 use lineside_wire::{FaultCode, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -41,7 +42,7 @@ impl AcceptLossArgs {
                 }
                 _ => call_failed(&error),
             })?;
-            let name = accepted.name.replace(char::is_control, "?");
+            let name = printable(&accepted.name);
             let text = format!("accepted the loss of the records of {name} ({})\n", accepted.node.short());
             format.write(text, &accepted)?;
             Ok(Exit::Ok)

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path
 use clap::Args;
 use lineside_records::{InspectionRecord, NoImage, Record, RecordId};
 use lineside_records_export::csv::timestamp;
+use lineside_util::text::printable;
 use serde_json::Value;
 
 use super::{CommonArgs, unwritable};
@@ -145,7 +146,7 @@ fn details(record: &Record) -> String {
     }
     lines.iter().fold(String::new(), |mut text, line| {
         // A part number comes from any caller, and must not control the terminal. Writing to a String cannot fail.
-        let _ = writeln!(text, "{}", line.replace(char::is_control, "?"));
+        let _ = writeln!(text, "{}", printable(line));
         text
     })
 }

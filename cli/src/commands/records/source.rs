@@ -8,6 +8,7 @@ use lineside_client::{Client, Standing};
 use lineside_gateway::records::RecordsClient;
 use lineside_mesh::Destination;
 use lineside_records::{Correction, Filter, InspectionRecord, PAGE_RECORDS_MAX, RecordId, Search, Verdict};
+use lineside_util::text::printable;
 use lineside_wire::{Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, method, wall_clock};
 
 use crate::{
@@ -190,7 +191,7 @@ impl Pages<'_> {
     /// Prints a warning for each member that could not be queried.
     pub(crate) fn warn_of_unreachable(&self) {
         for name in &self.unreachable {
-            let name = name.replace(char::is_control, "?");
+            let name = printable(name);
             output::note(format_args!("warning: {name} could not be queried, so its records are missing"));
         }
     }

@@ -3,6 +3,7 @@
 use clap::Args;
 use lineside_client::Client;
 use lineside_member::lacks_version;
+use lineside_util::text::printable;
 use lineside_wire::{MemberRow, SettingsRevision, method};
 use serde_json::Value;
 
@@ -10,7 +11,7 @@ use super::CommonArgs;
 use crate::{
     commands::{
         config::{
-            history::{History, fetch, printable},
+            history::{History, fetch},
             push::{describe, push},
         },
         connect::{members, runtime},

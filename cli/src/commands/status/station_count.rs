@@ -3,6 +3,7 @@
 use std::fmt;
 
 use lineside_gateway::stations::StationList;
+use lineside_util::text::printable;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -42,7 +43,7 @@ impl Pair {
             Some(active) => format!("{name}: {active} is active, its standby {other} is {state}"),
             None => format!("{name}: no member is active"),
         };
-        text.replace(char::is_control, "?")
+        printable(&text)
     }
 }
 
@@ -62,7 +63,7 @@ impl fmt::Display for StationCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { running, total, unreachable, pairs } = self;
         // Names come from other machines.
-        let names = output::abbreviated_list(unreachable).replace(char::is_control, "?");
+        let names = printable(&output::abbreviated_list(unreachable));
         match (*total, unreachable.is_empty()) {
             (0, true) => f.write_str("none"),
             (0, false) => write!(f, "unknown (no report from {names})"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use lineside_gateway::upstream_report::{BudgetRow, UpstreamReport, UpstreamRow};
+use lineside_util::text::printable;
 
 use super::{GatewayChecks, HOW_TO_ADD, Listing};
 use crate::{
@@ -115,7 +116,7 @@ fn remarks(listing: &Listing) -> String {
     for gateway in &listing.gateways {
         let mut line = |kind: &str, message: &str| {
             // Names and messages come from other machines, and must not control the terminal.
-            let line = format!("{kind:<7}  {}: {message}", gateway.name).replace(char::is_control, "?");
+            let line = printable(&format!("{kind:<7}  {}: {message}", gateway.name));
             text.extend([line.as_str(), "\n"]);
         };
         for row in &gateway.report.upstreams {
@@ -151,7 +152,7 @@ pub(super) fn notes(listing: &Listing) -> String {
         } else {
             continue;
         };
-        let line = format!("note     {}: {note}", gateway.name).replace(char::is_control, "?");
+        let line = printable(&format!("note     {}: {note}", gateway.name));
         text.extend([line.as_str(), "\n"]);
     }
     text

@@ -5,6 +5,7 @@
 //! checks instead of a load balancer's.
 
 use http::{HeaderValue, StatusCode};
+use lineside_util::text::printable;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -152,7 +153,7 @@ fn lines(endpoint: &str, checks: &[Check], probe: &ProbeQuery<'_>) -> String {
             Some(reason) => format!("[-]{} failed: {reason}", check.name),
         };
         // Names in the reason come from other machines.
-        text.extend(line.chars().map(|c| if c.is_control() { '?' } else { c }));
+        text.push_str(&printable(&line));
         text.push('\n');
     }
     let unknown = |name: &&&str| !checks.iter().any(|check| check.name == **name);

@@ -2,6 +2,8 @@
 
 use std::{ffi::OsString, io, path::Path};
 
+use lineside_util::text::printable;
+
 use super::{
     files::{DEPTH_MAX, ENTRIES_MAX, Listing},
     watch::StuckFiles,
@@ -75,8 +77,7 @@ fn message(what: &str, names: &[OsString], advice: &str) -> Option<String> {
     }
     first.sort_unstable();
     // A name may contain a terminal's control characters.
-    let shown: Vec<_> =
-        first.iter().map(|name| name.to_string_lossy().replace(char::is_control, "?")).collect();
+    let shown: Vec<_> = first.iter().map(|name| printable(&name.to_string_lossy())).collect();
     let more = match names.len() - shown.len() {
         0 => String::new(),
         count => format!(" and {count} more"),

@@ -38,6 +38,7 @@ use lineside_member_control::{
 };
 use lineside_mesh::{Incoming, Mesh, Served, Service};
 use lineside_node::NodeService;
+use lineside_util::text::excerpt;
 use lineside_wire::{
     CallContext, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult,
     decode_part, gateway_method, method,
@@ -431,7 +432,7 @@ impl MemberService {
     fn log(&self, call: Incoming) -> Served {
         match decode_part::<String>(&call.params) {
             Ok(text) => {
-                let mark: String = text.chars().filter(|c| !c.is_control()).take(LOG_CHARS_MAX).collect();
+                let mark = excerpt(&text, LOG_CHARS_MAX);
                 tracing::info!(from = %call.peer.node, name = call.peer.name, role = %call.peer.role, mark, "log marker from a peer");
                 respond(call, &Empty {})
             }

@@ -13,7 +13,7 @@ use lineside_disk::{
     text::{self, NotText},
     toml_hint::with_hint,
 };
-use lineside_util::spelling;
+use lineside_util::{spelling, text::printable};
 use lineside_wire::ModelName;
 use serde::Deserialize as _;
 use toml::{
@@ -132,12 +132,12 @@ impl Source {
         let config = pbtxt::read(&text, directory).map_err(|error| {
             let field = if error.field.is_empty() { String::new() } else { format!(", {}", error.field) };
             let message = format!("{name} line {}{field}: {}", error.line, error.reason);
-            message.replace(|c: char| c.is_control(), "?")
+            printable(&message)
         })?;
         let Config { settings, warnings, key_lines } = config;
         let warnings = warnings.into_iter().map(|(line, text)| {
             let message = format!("{name} line {line}: {text}");
-            message.replace(|c: char| c.is_control(), "?")
+            printable(&message)
         });
         let mut warnings: Vec<_> = warnings.collect();
         if warnings.len() > WARNINGS_MAX {

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use lineside_diagnosis::redundancy::NO_WAY_TO_STANDBY;
 use lineside_gateway::stations::{StationBackend as _, StationList};
 use lineside_member_control::pushed_settings::PushedKeys;
+use lineside_util::text::one_line;
 use lineside_wire::{ContentHash, Executed, Fault, FaultCode, ModelName, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -229,7 +230,7 @@ fn unconfirmed(row: &Row) -> String {
             format!("{member} and {other} do not both have it; the line last ran {line}")
         }
     };
-    format!("station {name}: {why}").replace(char::is_control, " ")
+    one_line(&format!("station {name}: {why}"))
 }
 
 fn running(row: &Row) -> Option<Running> {
