@@ -1,8 +1,8 @@
 //! Sets the environment variables that libraries read.
 //!
-//! They read them before this program can configure them, and a process cannot safely change its own environment. So
-//! the program re-executes itself with the variables set. That keeps the process id and the arguments, and takes a few
-//! milliseconds.
+//! The libraries read the variables before this program can configure them, and a process cannot safely change its own
+//! environment. So the program re-executes itself with the variables set. That keeps the process id and the arguments,
+//! and takes a few milliseconds.
 
 use std::{env, os::unix::process::CommandExt as _, process::Command};
 
@@ -13,8 +13,8 @@ const NO_TELEMETRY: (&str, &str) = ("ORT_DISABLE_TELEMETRY", "1");
 
 /// Makes glibc's allocator use huge pages, which hold the models' weights: runs take 1 to 21 % less time.
 ///
-/// It also fixes the allocator's thresholds. They would rise to 32 MiB while a model is optimised, and the heap would
-/// then keep the freed copies of its weights.
+/// The setting also fixes the allocator's thresholds. They would rise to 32 MiB while a model is optimised, and the
+/// heap would then keep the freed copies of its weights.
 const ALLOCATOR: (&str, &str) = (
     "GLIBC_TUNABLES",
     "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=1048576:glibc.malloc.trim_threshold=4194304",
@@ -23,8 +23,8 @@ const ALLOCATOR: (&str, &str) = (
 /// Re-executes the program with the missing variables set. A variable that is already set keeps its value. If `exec`
 /// fails, the program continues without them.
 pub(crate) fn reexec_with_defaults() {
-    // Do not test GLIBC_TUNABLES: the system removes it for a program with capabilities, which would re-execute for
-    // ever.
+    // Do not test GLIBC_TUNABLES: the system removes it for a program with capabilities, which would re-execute
+    // forever.
     if env::var_os(NO_TELEMETRY.0).is_some() {
         return;
     }

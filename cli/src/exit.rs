@@ -21,7 +21,7 @@ pub(crate) enum Exit {
     Degraded,
     /// No member could be reached.
     Unreachable,
-    /// The configuration is wrong (`EX_CONFIG` of sysexits), so that a supervisor does not restart for ever.
+    /// The configuration is wrong (`EX_CONFIG` of sysexits), so that a supervisor does not restart forever.
     Config,
 }
 
@@ -84,7 +84,7 @@ impl Failure {
             .map_or("", |message| if message.why.is_empty() { &message.what } else { &message.why })
     }
 
-    /// Puts another remedy before the existing one.
+    /// Prepends a remedy to the first message's.
     pub(crate) fn with_first_remedy(mut self, remedy: &str) -> Self {
         if let Some(first) = self.messages.first_mut() {
             let more = std::mem::take(&mut first.remedy);

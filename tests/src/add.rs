@@ -151,7 +151,7 @@ impl Addends {
 /// Requests a sum over QUIC.
 ///
 /// # Errors
-/// As [`InferRequest::send`](lineside_client::InferRequest::send).
+/// Same as [`InferRequest::send`](lineside_client::InferRequest::send).
 pub async fn add_by_quic(client: &Client, addends: Addends) -> Result<SumResponse, CallError> {
     let mut request =
         client.infer(addends.model()).input("a", &[1], &[addends.a]).input("b", &[1], &[addends.b]);

@@ -139,7 +139,7 @@ impl Load {
         Self::of_slow_adds_at(&[gateway], callers, about)
     }
 
-    /// As [`Self::of_slow_adds`], with `callers` callers at each of several gateways.
+    /// Like [`Self::of_slow_adds`], with `callers` callers at each of several gateways.
     #[must_use]
     pub fn of_slow_adds_at(gateways: &[SocketAddr], callers: usize, about: Duration) -> Self {
         let mut load = Self::new();

@@ -1,5 +1,5 @@
-//! A peer that has an identity but is no member. Tests use it to observe members, and to send messages that no member
-//! would.
+//! A peer that has an identity but is not a member. Tests use it to observe members, and to send messages that no
+//! member would.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{Addends, PATIENCE};
 
 /// A peer that connects as a guest, serves no method, and is in no member list.
 ///
-/// It runs on the runtime of the test that created it.
+/// The peer runs on the runtime of the test that created it.
 pub struct Outsider {
     identity: Arc<Identity>,
     mesh: Mesh,
@@ -45,7 +45,7 @@ impl Outsider {
     /// Dials an address and exchanges greetings.
     ///
     /// # Errors
-    /// As [`Mesh::greet`].
+    /// Same as [`Mesh::greet`].
     pub async fn greet(&self, address: SocketAddr) -> Result<Met, DialError> {
         self.mesh.greet(address, None).await
     }
@@ -67,7 +67,7 @@ impl Outsider {
     /// Requests a sum directly from a node, bypassing the gateways.
     ///
     /// # Errors
-    /// As [`Outsider::call`], or the sum is incorrect.
+    /// Same as [`Outsider::call`], or the sum is incorrect.
     pub async fn add(&self, address: SocketAddr, addends: Addends) -> Result<(), String> {
         let (params, payload) = addends.to_call();
         let reply = self.send(address, Outbound { payload, ..Outbound::new(method::INFER, params) }).await?;

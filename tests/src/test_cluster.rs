@@ -50,7 +50,7 @@ impl TestCluster {
         Self::create(models, Slot::shared())
     }
 
-    /// As [`Self::empty`], but waits until no other cluster runs. For tests with `#[ignore = "needs the machine
+    /// Like [`Self::empty`], but waits until no other cluster runs. For tests with `#[ignore = "needs the machine
     /// alone"]`.
     pub async fn alone(models: &[&str]) -> Self {
         Self::create(models, Slot::exclusive())
@@ -70,7 +70,7 @@ impl TestCluster {
         cluster
     }
 
-    /// As [`Self::with_nodes`], with [short timeouts](Plan::detecting).
+    /// Like [`Self::with_nodes`], with [short timeouts](Plan::detecting).
     pub async fn detecting<const N: usize>(names: [&str; N]) -> Self {
         let mut cluster = Self::empty(&["add"]).await;
         let nodes = names.into_iter().map(Plan::node);
@@ -165,7 +165,7 @@ impl TestCluster {
         run(command(&plan, &self.launch_context(&data, &seeds))).await
     }
 
-    /// As [`Self::fails`], with a file size limit of zero to simulate a full disk.
+    /// Like [`Self::fails`], with a file size limit of zero to simulate a full disk.
     pub async fn fails_on_a_full_disk(&self, plan: Plan) -> CommandOutput {
         let data = self.data(&plan);
         let member = command(&plan, &self.launch_context(&data, &self.seeds()));
@@ -241,7 +241,7 @@ impl TestCluster {
         self.members.get(name).expect("a member of that name")
     }
 
-    /// As [`Self::member`], but mutable.
+    /// Like [`Self::member`], but mutable.
     ///
     /// # Panics
     /// No member has the name.

@@ -7,11 +7,11 @@ use lineside_member::reasons;
 /// Why a run ended early, and what a person can do about it.
 #[derive(Debug)]
 pub struct LabError {
-    /// What happened.
+    /// The operation that failed.
     pub what: String,
     /// The cause, or empty if there is nothing to add.
     pub why: String,
-    /// What to do, or empty if no remedy is known.
+    /// The remedy, or empty if none is known.
     pub remedy: String,
 }
 

@@ -77,7 +77,7 @@ pub struct Model {
     pub name: &'static str,
     /// The ONNX file. It is empty for a pipeline, which has only settings.
     pub onnx: &'static [u8],
-    /// Its `model.toml`, if it needs one.
+    /// The model's `model.toml`, if it needs one.
     pub settings: Option<&'static str>,
     /// Further files beside the ONNX file, such as a language model's tokenizer.
     pub files: &'static [(&'static str, &'static [u8])],

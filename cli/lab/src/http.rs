@@ -98,7 +98,7 @@ impl Http {
     /// Like [`Http::get`], with headers.
     ///
     /// # Errors
-    /// As [`Http::get`].
+    /// Same as [`Http::get`].
     pub async fn get_with(&mut self, path: &str, headers: &[(&str, &str)]) -> io::Result<HttpAnswer> {
         self.send(Method::GET, path, headers, Bytes::new()).await
     }
@@ -106,7 +106,7 @@ impl Http {
     /// Sends a DELETE request.
     ///
     /// # Errors
-    /// As [`Http::get`].
+    /// Same as [`Http::get`].
     pub async fn delete(&mut self, path: &str) -> io::Result<HttpAnswer> {
         self.send(Method::DELETE, path, &[], Bytes::new()).await
     }
@@ -114,7 +114,7 @@ impl Http {
     /// Sends a POST request.
     ///
     /// # Errors
-    /// As [`Http::get`].
+    /// Same as [`Http::get`].
     pub async fn post(
         &mut self,
         path: &str,
@@ -127,7 +127,7 @@ impl Http {
     /// Sends a PUT request.
     ///
     /// # Errors
-    /// As [`Http::get`].
+    /// Same as [`Http::get`].
     pub async fn put(&mut self, path: &str, body: &[u8]) -> io::Result<HttpAnswer> {
         self.put_with(path, &[], body).await
     }
@@ -135,7 +135,7 @@ impl Http {
     /// Like [`Http::put`], with headers.
     ///
     /// # Errors
-    /// As [`Http::get`].
+    /// Same as [`Http::get`].
     pub async fn put_with(
         &mut self,
         path: &str,
@@ -148,7 +148,7 @@ impl Http {
     /// Sends an inference request. The deadline is passed to the gateway; this client does not enforce it.
     ///
     /// # Errors
-    /// As [`Http::get`].
+    /// Same as [`Http::get`].
     pub async fn infer(&mut self, path: &str, body: &Body, deadline: Duration) -> io::Result<HttpAnswer> {
         let deadline = deadline.as_millis().to_string();
         let json_length = body.json_length.map(|length| length.to_string());

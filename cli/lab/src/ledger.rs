@@ -27,7 +27,7 @@ pub enum Ended {
     },
     /// A response that is not the model's correct output.
     Wrong {
-        /// What was wrong.
+        /// How the response differed from the expected one.
         what: String,
     },
     /// A response that shows that a stateful call ran more than once.
@@ -37,14 +37,14 @@ pub enum Ended {
     },
     /// A typed error.
     Refused {
-        /// Its code, for example `BUSY`.
+        /// The error's code, for example `BUSY`.
         code: String,
         /// Whether the error was marked as retryable.
         retryable: bool,
     },
     /// Neither a response nor a typed error: the connection broke, or the caller timed out.
     Lost {
-        /// What broke.
+        /// The error that ended the call.
         what: String,
     },
 }

@@ -20,7 +20,7 @@ use tokio::{net::UdpSocket, task::JoinSet};
 
 pub use link_faults::LinkFaults;
 
-/// The most senders with impairments of their own: enough for the members of a test.
+/// The maximum number of senders with impairments of their own: enough for the members of a test.
 const IMPAIRED_SENDERS_MAX: usize = 256;
 
 /// A relay in front of one member. It stops on drop.

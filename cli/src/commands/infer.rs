@@ -100,7 +100,7 @@ impl InferArgs {
             } else {
                 require_inputs(listed)?
             };
-            // The member list had no room for the model's inputs and outputs, so fetch them.
+            // The member list was truncated, and omits the model's inputs and outputs, so fetch them.
             let detailed: ModelInfo;
             let info = if info.state == ModelState::Ready && info.outputs.is_empty() && info.slots > 0 {
                 let params = ModelParams { model: info.name.clone(), version: Some(info.version) };

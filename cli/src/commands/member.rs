@@ -253,7 +253,7 @@ fn banner_callback(config: Config) -> OnStarted {
 
 /// Parses a token. The error never repeats the text, which may be a valid token with one wrong letter.
 pub(super) fn token(text: &str) -> Result<Token, Failure> {
-    // It may be the whole command that `lineside token create` printed.
+    // The text may be the whole command that `lineside token create` printed.
     let after_flag = text.split_whitespace().skip_while(|word| *word != "--join").nth(1);
     // Each parse error includes its own remedy.
     after_flag.unwrap_or(text.trim()).parse().or_fail(Exit::Usage, "the token cannot be used", "")

@@ -39,7 +39,7 @@ use crate::{
 
 pub(crate) use list::specs;
 
-/// The most gateways whose predictions are shown, each as a line for every node.
+/// The maximum number of gateways whose predictions are shown, each as a line for every node.
 const PREDICTING_GATEWAYS_MAX: usize = 4;
 
 /// The timeout for fetching a gateway's predictions.

@@ -23,7 +23,7 @@ use crate::{
     output::{self, Format, FormatArgs},
 };
 
-/// The most records in one list, which is held in memory. An export has no limit.
+/// The maximum number of records in one list, which is held in memory. An export has no limit.
 const LIST_MAX: i64 = 10_000;
 
 /// `lineside records`.

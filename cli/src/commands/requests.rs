@@ -17,7 +17,7 @@ use crate::{
     output::{self, FormatArgs, Table, ago, time_us, utc},
 };
 
-/// The least that a gateway keeps of a long id: 256 bytes, less a part of a character.
+/// The minimum length to which a gateway truncates a long id: 256 bytes, less a part of a character.
 const TRUNCATED_BYTES_MIN: usize = 253;
 
 /// `lineside requests`.

@@ -1,6 +1,6 @@
 //! Overflow: sends more concurrent requests than the demo's cluster accepts, so that a second site serves the rest.
 //!
-//! The site is a cluster of its own, with its own CA. The two share nothing but a URL.
+//! The site is a separate cluster, with its own CA. The two share nothing but a URL.
 
 use std::{collections::BTreeMap, fmt, fs, io::Write as _, net::SocketAddr, time::Duration};
 

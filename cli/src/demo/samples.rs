@@ -52,7 +52,7 @@ pub(super) enum Answer {
     Anomalous(bool),
 }
 
-/// One input, with its expected prediction and its ground truth.
+/// An input, with its expected prediction and its ground truth.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     pub(super) model: &'static str,

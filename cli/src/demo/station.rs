@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many of a killed member's last parts may lack their record. It writes every 200 ms, or slower on a busy disk.
 const UNWRITTEN_MAX: usize = 8;
-/// The most failures that are reported.
+/// The maximum number of failures that are reported.
 const FAILURES_MAX: usize = 5;
 
 /// The camera and the PLC.

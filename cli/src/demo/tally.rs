@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 
 use super::samples::{Answer, Sample};
 
-/// The most reasons that are kept: enough to see what went wrong, few enough to print.
+/// The maximum number of reasons that are kept: enough to see what went wrong, few enough to print.
 const REASONS_MAX: usize = 5;
 
 /// The upper bound of the latency histograms, far above a request's deadline.

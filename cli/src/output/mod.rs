@@ -64,7 +64,7 @@ pub(crate) fn colours(terminal: bool) -> bool {
     terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// The most items that a message lists.
+/// The maximum number of items that a message lists.
 const NAMED_MAX: usize = 5;
 
 /// Joins the first [`NAMED_MAX`] items, and appends the number of the others.

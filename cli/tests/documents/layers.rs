@@ -11,10 +11,11 @@ use super::{
     source::{self, Module},
 };
 
-/// The most top-level modules in one import cycle.
+/// The maximum number of top-level modules in one import cycle.
 const CYCLE_MAX: usize = 4;
 
-/// The most files in the modules of one import cycle. Two modules can span most of a crate, if one is a large folder.
+/// The maximum number of files in the modules of one import cycle. Two modules can span most of a crate, if one is a
+/// large folder.
 const CYCLE_FILES_MAX: usize = 32;
 
 /// Stands for the items that a crate's root defines itself.

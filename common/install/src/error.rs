@@ -69,7 +69,7 @@ pub enum InstallFailure {
         path: PathBuf,
         /// The expected wheel's file name.
         expected: String,
-        /// What is wrong with the file.
+        /// The reason why the file was rejected.
         said: String,
     },
     /// A step timed out and was killed. A retry can succeed.

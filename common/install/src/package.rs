@@ -15,7 +15,7 @@ pub struct Package {
     pub title: &'static str,
     /// The kind of file that it provides, such as "library" or "program".
     pub kind: &'static str,
-    /// Its name in the index.
+    /// The package's name in the index.
     pub name: &'static str,
     /// The pinned version.
     pub version: &'static str,
@@ -51,11 +51,11 @@ pub struct Wheel {
 /// A file of a wheel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackageFile {
-    /// Its path within the wheel.
+    /// The file's path within the wheel.
     pub member: String,
-    /// Its name in the cache.
+    /// The file's name in the cache.
     pub name: String,
-    /// Its SHA-256.
+    /// The file's SHA-256 hash.
     pub sha256: &'static str,
     /// Whether it is a program.
     pub is_executable: bool,
@@ -85,7 +85,7 @@ impl Wheel {
 
     /// Returns the pip arguments that download the wheel in `requirements` to the directory `into`.
     ///
-    /// They name no source, so the machine's own index, mirror, proxy and certificates apply.
+    /// The arguments name no source, so the machine's own index, mirror, proxy and certificates apply.
     pub(crate) fn arguments(&self, requirements: &Path, into: &Path) -> Vec<OsString> {
         let (python, abi) = self.python;
         let fixed =

@@ -53,7 +53,7 @@ pub async fn answer(ctx: RequestContext<'_>, target: &Target<'_>) -> Result<Http
     answer_with_id(ctx, target, &mut None).await
 }
 
-/// Like [`answer`], and leaves the body's `id` in `id`, whatever the outcome.
+/// Like [`answer`], and stores the request's `id` field in `id`, even if the request fails.
 ///
 /// A small request is decoded and encoded without a nested `async fn`: each would copy the call or its response several
 /// times, and enlarge this future. For the same reason the rare branches are boxed.
@@ -110,7 +110,7 @@ pub fn generate<'a>(
     Box::pin(async move { generate_with_id(ctx, target, is_stream, &mut None).await })
 }
 
-/// Like [`generate`], and leaves the body's `id` in `id`, whatever the outcome.
+/// Like [`generate`], and stores the request's `id` field in `id`, even if the request fails.
 pub fn generate_with_id<'a>(
     ctx: &'a mut RequestContext<'_>,
     target: &'a Target<'_>,
@@ -251,7 +251,7 @@ impl Body {
         Ok(Self { json, beside: Beside { binary, memory: ctx.shared_memory() }, model, version })
     }
 
-    /// Parses the body. If it is invalid, `id` gets its `id`.
+    /// Parses the body. If it is invalid, stores its `id` field in `id`.
     fn parse(self, room: &mut Reservation, id: &mut Option<String>) -> Result<InferRequest, Fault> {
         let json = encoding::utf8(self.json, room)?;
         oip::parse(&json, self.beside, self.model, self.version)

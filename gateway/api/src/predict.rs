@@ -36,13 +36,13 @@ pub use prediction::Inspected;
 pub(crate) use prediction::document;
 use prediction::{Output, PredictCall};
 
-/// The most labels or boxes that a client can request, which is also the node's limit.
+/// The maximum number of labels or boxes that a client can request, which is also the node's limit.
 const TOP_K_MAX: i64 = 1000;
 
 /// The header that carries each warning of a verdict-only response.
 const WARNING: HeaderName = HeaderName::from_static("x-lineside-warning");
 
-/// The most warning headers. A node has fewer warnings, but an upstream may send any number.
+/// The maximum number of warning headers. A node has fewer warnings, but an upstream may send any number.
 const WARNINGS_MAX: usize = 4;
 
 /// The accepted names of the form part that holds the input.

@@ -19,7 +19,7 @@ use crate::{
 /// The default `limit` of a job list, as in Replicate's API.
 const LIMIT_DEFAULT: u32 = 100;
 
-/// The most entries in any list.
+/// The maximum number of entries in any list.
 const LIMIT_MAX: u32 = 1000;
 
 /// The job states that each value of `status` selects.

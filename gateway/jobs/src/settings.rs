@@ -9,9 +9,9 @@ use lineside_jobs::{NatsConfig, Password, ReplicationSecret, check_replication, 
 pub struct JobsConfig {
     /// Whether the gateway accepts jobs.
     pub enabled: bool,
-    /// The most jobs that are stored, in any state.
+    /// The maximum number of jobs that are stored, in any state.
     pub count_max: u32,
-    /// The most bytes of stored requests and responses.
+    /// The maximum number of bytes of stored requests and responses.
     pub bytes_max: u64,
     /// The share of the disk that stays free, in percent.
     pub disk_free_percent: u8,

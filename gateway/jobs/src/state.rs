@@ -51,7 +51,7 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Opens this member's job store, which has a directory of its own.
+    /// Opens this member's job store, which has a separate directory.
     ///
     /// # Errors
     /// The directory cannot be used.

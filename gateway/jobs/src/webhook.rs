@@ -32,7 +32,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size from which a body counts as large.
 const LARGE_BYTES: usize = 256 << 10;
 
-/// The most large bodies that are sent at once. They share the memory budget with live requests.
+/// The maximum number of large bodies that are sent at once. They share the memory budget with live requests.
 const LARGE_BODIES_MAX: usize = 64;
 
 /// The backoff after the job store has failed.
@@ -195,7 +195,7 @@ async fn attempt(shared: &Shared, jobs: &Jobs, id: i64, large: &Semaphore) -> Op
         }
     };
     let backoff = if notice.is_end && !notice.job.status.is_final() {
-        // The job is running again, and its next completion gets a webhook of its own.
+        // The job is running again, and its next completion gets a separate webhook.
         None
     } else {
         // The settings may have changed since the job was submitted, and may change again.

@@ -40,7 +40,7 @@ pub struct BrokerConfig {
     pub group: Option<String>,
     /// How the Kafka user authenticates.
     pub sasl_mechanism: SaslMechanism,
-    /// The most responses that a Redis stream retains.
+    /// The maximum number of responses that a Redis stream retains.
     pub answers_max: u32,
     /// Whether a folder's processed files stay or are moved.
     pub finished: Finished,

@@ -80,7 +80,7 @@ pub(crate) struct Folder(Arc<Shared>);
 struct Shared {
     processor: Processor,
     workers: Workers,
-    /// A file may have become ready, or a lane may have room.
+    /// A file may have become ready, or a lane may have a free slot.
     may_take: Notify,
     needs_scan: Notify,
     has_scanned: Notify,

@@ -50,7 +50,7 @@ const PREFETCH: i32 = 16;
 /// The longest topic name, leaving room for the suffix of the results topic.
 const TOPIC_BYTES_MAX: usize = 240;
 
-/// The most acknowledgements that one offset commit covers.
+/// The maximum number of acknowledgements that one offset commit covers.
 const COMMIT_BATCH_MAX: usize = 100;
 
 /// The timeout of one poll, and the interval of the cluster's health check.

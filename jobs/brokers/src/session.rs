@@ -118,7 +118,7 @@ pub(crate) trait Link {
     /// Sends a response, and waits until the broker has confirmed it.
     async fn respond(&self, to: &str, response: &Response) -> Result<Delivery, LinkError>;
 
-    /// Pauses consumption before the first [`Acknowledgement::Requeue`], and resumes it when the store has room for
+    /// Pauses consumption before the first [`Acknowledgement::Requeue`], and resumes it when the store has capacity for
     /// that message. A connection begins unpaused.
     async fn set_paused(&self, _is_paused: bool) -> Result<(), LinkError> {
         Ok(())

@@ -83,7 +83,7 @@ impl Draft {
     /// Calls [`Self::with_nonce`] without a nonce, so a new file can overwrite one that is in use.
     ///
     /// # Errors
-    /// Those of [`Self::with_nonce`].
+    /// Same as [`Self::with_nonce`].
     #[deprecated(note = "use `with_nonce`")]
     pub fn new(
         keys: Keys,

@@ -34,7 +34,7 @@ pub fn set(assignments: &[(String, String)]) -> String {
 /// Returns the text of a push that returns these keys to each member's own file, or to their defaults.
 ///
 /// # Errors
-/// A key is no setting.
+/// A key is not a known setting.
 pub fn unset(keys: &[String]) -> Result<String, InvalidConfig> {
     let is_unknown = |(key, _): &(&String, usize)| KEYS.iter().all(|known| known.path() != **key);
     let mistake = |(key, line): (&String, usize)| Mistake::UnknownKey {
@@ -50,7 +50,7 @@ fn load(text: &str) -> Result<Settings, InvalidConfig> {
     Settings::load_file(Path::new(ARGUMENTS), text.as_bytes())
 }
 
-/// Returns a name as a dotted key of TOML. A part that is no bare key is quoted, so that it stays one unknown name.
+/// Returns a name as a dotted key of TOML. A part that is not a bare key is quoted, so that it stays one unknown name.
 fn dotted(key: &str) -> String {
     let part = |part: &str| {
         let is_bare =

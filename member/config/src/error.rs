@@ -64,7 +64,7 @@ pub enum Mistake {
         key: String,
         /// A description of the conflict.
         why: String,
-        /// What to change.
+        /// The change that resolves the conflict.
         remedy: &'static str,
     },
 }

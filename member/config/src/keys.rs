@@ -45,10 +45,10 @@ const CONCURRENCY_RANGE: RangeInclusive<usize> = 1..=65_536;
 /// The range of idle connection timeouts. Below a second, a connection closes before a client can reuse it.
 const KEEP_ALIVE_RANGE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
 
-/// The most trusted proxies. Each request is compared with all of them.
+/// The maximum number of trusted proxies. Each request is compared with all of them.
 const PROXIES_MAX: usize = 64;
 
-/// The most allowed origins. Each browser request is compared with all of them.
+/// The maximum number of allowed origins. Each browser request is compared with all of them.
 const ORIGINS_MAX: usize = 64;
 
 /// The range of `node.settle`. Below it, a model that is copied over the network would be loaded incomplete; above it,
@@ -78,13 +78,13 @@ const MEMORY_MIN: u64 = 1 << 20;
 /// The smallest memory limit of a validation run. ONNX Runtime itself takes a tenth of it, and a small model no more.
 const TRIAL_MEMORY_MIN: u64 = 256 << 20;
 
-/// The most labels of a machine. Every member stores the labels of all.
+/// The maximum number of labels of a machine. Every member stores the labels of all.
 const LABELS_MAX: usize = 32;
 
 /// The lowest model transfer rate, in bytes per second. At this rate, a model of 1 GiB already takes over half an hour.
 const SHARE_RATE_MIN: u64 = 512 << 10;
 
-/// The most models in a list. A node loads no more versions than this.
+/// The maximum number of models in a list. A node loads no more versions than this.
 const MODELS_MAX: usize = 64;
 
 /// Whether `url` is valid for a collector or a proxy. A password is rejected, because `config show` would print it.
@@ -97,7 +97,7 @@ fn is_http_url(url: &Option<String>) -> bool {
     })
 }
 
-/// The most NATS servers that replicate jobs. NATS has no larger voting groups.
+/// The maximum number of NATS servers that replicate jobs. NATS has no larger voting groups.
 const SERVERS_MAX: usize = 9;
 
 /// The range of `jobs.takeover_after`. Below it, a restart would count as a failure; above it, no client still waits

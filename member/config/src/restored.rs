@@ -1,7 +1,8 @@
 //! `settings.restored.toml`: the local settings of the machine that a restore replaced. Pure.
 //!
-//! They apply to each key that this machine's own file leaves at its default. They cannot simply be overridden by that
-//! file, because a packaged file spells out every default, and a restore changes no file outside the data directory.
+//! The restored settings apply to each key that this machine's own file leaves at its default. They cannot simply be
+//! overridden by that file, because a packaged file spells out every default, and a restore changes no file outside the
+//! data directory.
 
 use toml::{Table, Value};
 

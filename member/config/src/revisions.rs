@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::merge::{REPLACES_ALL, entries, merge, touched_keys, unset_keys};
 
-/// The most revisions in a log. Pushes are rejected beyond half of it, so that both sides of a partition can always
-/// merge.
+/// The maximum number of revisions in a log. Pushes are rejected beyond half of it, so that both sides of a partition
+/// can always merge.
 pub const REVISIONS_MAX: usize = 256;
 
-/// The most bytes in a log, which must fit in one 2 MiB response. Pushes are rejected beyond half of it, too.
+/// The maximum number of bytes in a log, which must fit in one 2 MiB response. Pushes are rejected beyond half of it,
+/// too.
 const LOG_BYTES_MAX: usize = 1 << 20;
 
 /// The largest step by which a revision without a valid signature raises the counter, so that a node cannot exhaust it.

@@ -111,7 +111,7 @@ pub struct Node {
     pub models: Option<PathBuf>,
     /// Sessions per model, each on its own thread; `None` is one per core.
     pub sessions: Option<NonZeroU32>,
-    /// The most queued calls.
+    /// The maximum number of queued calls.
     pub queue_max: NonZeroU32,
     /// The node's load balancing weight, in percent of its normal share.
     pub weight: NonZeroU32,

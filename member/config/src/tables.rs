@@ -31,7 +31,8 @@ const INLINE_CREDENTIALS: [&str; 4] = ["key", "api_key", "token", "password"];
 /// The largest edit distance between an unknown name and a suggestion.
 pub(super) const EDITS_MAX: usize = 2;
 
-/// The most entries of a key's table that are searched for the invalid one. Each is checked with all those before it.
+/// The maximum number of entries of a key's table that are searched for the invalid one. Each is checked with all those
+/// before it.
 const ENTRIES_CHECKED_MAX: usize = 128;
 
 /// A problem with a table as a whole, and its remedy.
@@ -46,7 +47,7 @@ pub(super) trait Table: Clone + PartialEq + 'static {
     const SECTION: &'static str;
     /// The comment above the table's keys in the sample file.
     const ABOUT: &'static str;
-    /// The most tables of this kind in effect.
+    /// The maximum number of tables of this kind in effect.
     const COUNT_MAX: usize;
     /// The section's allowed form, worded to complete the sentence "expected …".
     const ALLOWED: &'static str;

@@ -13,16 +13,16 @@ use super::{
 };
 use crate::loaded::LoadedConfig;
 
-/// The most URLs of one upstream. Each request compares all of them.
+/// The maximum number of URLs of one upstream. Each request compares all of them.
 const URLS_MAX: usize = 16;
 
 /// The longest URL, in bytes. A host name has at most 253, which leaves as much for a path.
 const URL_BYTES_MAX: usize = 512;
 
-/// The most requests in flight to one upstream. Each may take a connection, and a host has no more ports.
+/// The maximum number of requests in flight to one upstream. Each may take a connection, and a host has no more ports.
 const CONCURRENCY_MAX: u32 = 65_535;
 
-/// The most gateways that divide a budget. A gateway whose share is spent may ask each of them.
+/// The maximum number of gateways that divide a budget. A gateway whose share is spent may ask each of them.
 const HOLDERS_MAX: usize = 64;
 
 /// `edge` is the cluster itself in responses and metrics, and `none` is the same in a target.

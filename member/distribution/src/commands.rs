@@ -25,7 +25,7 @@ impl Commands<'_> {
     /// Records a pushed content as a version of a model.
     ///
     /// # Errors
-    /// The desired state has no room for the version.
+    /// The desired state is at its size limit.
     pub fn push(
         &mut self,
         name: &ModelName,
@@ -41,7 +41,7 @@ impl Commands<'_> {
     /// Removes versions of a model, or restores them.
     ///
     /// # Errors
-    /// There is no such version, or the desired state has no room.
+    /// There is no such version, or the desired state is at its size limit.
     pub fn remove(&mut self, params: &RemoveParams) -> Result<RemoveResult, Fault> {
         let RemoveParams { name, version, restore, all } = params;
         let mut versions = if *restore { self.removed(name) } else { self.removable(params) };
@@ -79,7 +79,7 @@ impl Commands<'_> {
     }
 
     /// Takes the versions above `to` out of service. Without `to`, the target is the highest version below the one that
-    /// serves, and never a failed one. Versions in `broken` do not load, and are no target.
+    /// serves, and never a failed one. Versions in `broken` do not load, and are never the target.
     ///
     /// # Errors
     /// No member that is present has the target: nothing would serve.

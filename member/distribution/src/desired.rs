@@ -15,13 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::manifest::hash_of;
 
-/// The most models with a desired state. A repository lists the same number.
+/// The maximum number of models with a desired state. A repository lists the same number.
 pub const DESIRED_MODELS_MAX: usize = 4096;
 
-/// The most version entries per model; the highest versions are kept. Members exchange all of them at every change.
+/// The maximum number of version entries per model; the highest versions are kept. Members exchange all of them at
+/// every change.
 pub(crate) const VERSIONS_MAX: usize = 64;
 
-/// The most history entries per model; the latest are kept.
+/// The maximum number of history entries per model; the latest are kept.
 const HISTORY_MAX: usize = 32;
 
 /// The maximum length of a caller's name, in characters.

@@ -13,8 +13,8 @@ use lineside_util::backoff;
 use lineside_wire::{HeldPieces, NodeId};
 use tokio::time::Instant;
 
-/// The most requests in flight per source, and in total. They are enough to keep a link busy during a round trip, and
-/// few enough that their responses fit in a small machine's memory.
+/// The maximum number of requests in flight per source, and in total. They are enough to keep a link busy during a
+/// round trip, and few enough that their responses fit in a small machine's memory.
 const IN_FLIGHT_PER_SOURCE_MAX: usize = 2;
 const IN_FLIGHT_MAX: usize = 6;
 

@@ -6,7 +6,7 @@ use lineside_wire::{ModelCopy, ModelName, ModelVersion, NodeId};
 
 use crate::ListedMember;
 
-/// One complete content of a version on one member.
+/// A complete replica of a version on one member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holding<'a> {
     pub(crate) node: NodeId,

@@ -21,8 +21,8 @@ const FILE: &str = "known.json";
 /// The largest file that is read: twice the size of the largest state.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// How long a removal is retained if there is room, in milliseconds. A machine that was offline for a year must not
-/// bring the model back.
+/// How long a removal is retained unless the size limit evicts it, in milliseconds. A machine that was offline for a
+/// year must not bring the model back.
 const REMOVAL_RETENTION_MS: u64 = 2 * 366 * 24 * 3600 * 1000;
 
 /// The persisted state: local versions and cluster-wide removals.

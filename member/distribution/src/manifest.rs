@@ -10,10 +10,10 @@ use std::{
 use aws_lc_rs::digest::{Context, SHA256};
 use lineside_wire::{ContentHash, ManifestFile, ModelManifest, PIECE_BYTES};
 
-/// The most files of a version. Models with external weights have a few hundred.
+/// The maximum number of files of a version. Models with external weights have a few hundred.
 const FILES_MAX: usize = 4096;
 
-/// The most pieces of a version (48 GiB). Their hashes must fit in a response's document.
+/// The maximum number of pieces of a version (48 GiB). Their hashes must fit in a response's document.
 const PIECES_MAX: usize = 24 << 10;
 
 /// The maximum length of a file's path in bytes, and its maximum number of components.
@@ -48,7 +48,7 @@ pub enum InvalidManifest {
 pub struct Manifest {
     document: ModelManifest,
     hash: ContentHash,
-    /// The number of each file's first piece.
+    /// The index of each file's first piece.
     first_pieces: Vec<u32>,
     pieces: u32,
 }
@@ -185,10 +185,10 @@ impl Manifest {
         self.pieces
     }
 
-    /// Returns the piece with this number.
+    /// Returns the piece with this index, counted across all files.
     #[must_use]
     pub fn piece(&self, number: u32) -> Option<Piece<'_>> {
-        // An empty file starts at the same number as the next file. The piece belongs to the last such file.
+        // An empty file starts at the same index as the next file. The piece belongs to the last such file.
         let at = self.first_pieces.partition_point(|first| *first <= number).checked_sub(1)?;
         let file = &self.document.files[at];
         let within = number - self.first_pieces[at];

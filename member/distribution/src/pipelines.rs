@@ -17,7 +17,7 @@ use crate::{Machine, Placement, place, placement::has_labels};
 /// colon.
 pub(crate) const FORMAT_LABEL: &str = "lineside:formats=2";
 
-/// The most models in the pipelines that a member announces: 256 KiB with the longest names.
+/// The maximum number of models in the pipelines that a member announces: 256 KiB with the longest names.
 const USED_MODELS_MAX: usize = 2048;
 
 /// Restricts a version to members that know pipelines and WebAssembly.

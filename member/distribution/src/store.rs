@@ -26,7 +26,7 @@ use crate::manifest::{Manifest, VERSION_PREFIX, hash_of};
 /// The metadata file in a replica's directory.
 const METADATA_FILE: &str = ".copy.json";
 
-/// The largest metadata file that is read. It fits the hashes of the most pieces that a version can have.
+/// The largest metadata file that is read. It fits the piece hashes of the largest possible version.
 const METADATA_BYTES_MAX: u64 = 8 << 20;
 
 /// The suffix of a partial replica's directory.

@@ -65,12 +65,12 @@ const MESSAGE_CHARS_MAX: usize = 300;
 const STEP_LEXER_FUEL: u64 = 50_000;
 const STEP_ITEMS_MAX: usize = 20_000;
 
-/// The most lexer states of a constraint, at about 400 bytes each. Typical schemas have a few hundred, and a string
-/// with a `maxLength` has four per character.
+/// The maximum number of lexer states of a constraint, at about 400 bytes each. Typical schemas have a few hundred, and
+/// a string with a `maxLength` has four per character.
 const STATES_MAX: usize = 100_000;
 
-/// The most symbols in a grammar before optimisation. llguidance allows 65,525 after it, which about 200 KiB of typical
-/// schemas need. It would allocate gigabytes for ten times as many before it noticed.
+/// The maximum number of symbols in a grammar before optimisation. llguidance allows 65,525 after it, which about 200
+/// KiB of typical schemas need. It would allocate gigabytes for ten times as many before it noticed.
 const SYMBOLS_MAX: usize = 100_000;
 
 /// The number of cached validation results. Clients send the same schema repeatedly.

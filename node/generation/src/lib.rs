@@ -115,7 +115,7 @@ use schedule::{Limits, Schedule};
 use template::ChatTemplate;
 use worker::Worker;
 
-/// The most queued requests.
+/// The maximum number of queued requests.
 const WAITING_MAX: usize = 64;
 
 /// The options for loading a language model.
@@ -130,7 +130,7 @@ pub struct GeneratorConfig {
     /// Whether the threads spin during a step. That is faster for small models, at the expense of other work on the
     /// cores.
     pub spinning: bool,
-    /// The most tokens in a prompt and its completion. `None` uses the model's own limit.
+    /// The maximum number of tokens in a prompt and its completion. `None` uses the model's own limit.
     pub context_max: Option<NonZeroUsize>,
     /// The KV cache's size limit, in bytes. Only the part in use takes memory.
     pub cache_bytes_max: usize,
@@ -199,7 +199,7 @@ pub enum GeneratorError {
 /// The properties of a loaded language model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GeneratorInfo {
-    /// The most tokens in a prompt and its completion.
+    /// The maximum number of tokens in a prompt and its completion.
     pub context: usize,
     /// The number of concurrent generations, unless a long one reduces it.
     pub slots: usize,
@@ -420,8 +420,8 @@ impl Generation {
         self.tokens.recv().await
     }
 
-    /// Returns a notifier that fires about twice a second while the generation is paused for room in the KV cache and
-    /// the model makes progress.
+    /// Returns a notifier that fires about twice a second while the generation is paused for lack of space in the KV
+    /// cache and the model makes progress.
     #[must_use]
     pub fn keep_alive(&self) -> Arc<Notify> {
         Arc::clone(&self.keep_alive)

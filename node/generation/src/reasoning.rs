@@ -9,7 +9,7 @@ mod tests;
 
 use crate::tokens::TextTokenizer;
 
-/// The most whitespace before the opening marker, in bytes. It is held back, and scanned again with each token.
+/// The maximum whitespace before the opening marker, in bytes. It is held back, and scanned again with each token.
 const INDENT_BYTES_MAX: usize = 64;
 
 /// The markers around a model's reasoning.

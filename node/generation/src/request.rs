@@ -7,11 +7,11 @@ use serde_json::value::RawValue;
 
 use crate::{constraint::ResponseFormat, sampling::SamplerParams, tools::ToolChoice};
 
-/// The most stop sequences in a request, and the most bytes in each. Every one is searched for at every token.
+/// The maximum number of stop sequences in a request, and of bytes in each. Every one is searched for at every token.
 const STOPS_MAX: usize = 16;
 const STOP_BYTES_MAX: usize = 256;
 
-/// The most alternatives with log probabilities per token, as at OpenAI.
+/// The maximum number of alternatives with log probabilities per token, as at OpenAI.
 const LOGPROBS_MAX: usize = 20;
 
 /// The longest prompt in bytes, both before and after the chat template. Processing it takes time before its tokens can
@@ -26,7 +26,8 @@ const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];
 pub struct GenerateRequest {
     /// The prompt.
     pub prompt: Prompt,
-    /// The most tokens in the completion, which the context also limits. `None` allows up to half of the KV cache.
+    /// The maximum number of tokens in the completion, which the context also limits. `None` allows up to half of the
+    /// KV cache.
     pub max_tokens: Option<usize>,
     /// The stop sequences, which end the completion and are not included in it.
     pub stop: Vec<String>,
@@ -34,7 +35,7 @@ pub struct GenerateRequest {
     pub sampling: Sampling,
     /// Requests each token's log probability, and this many of the likeliest alternatives.
     pub logprobs: Option<usize>,
-    /// Identifies the caller. Among queued requests, that of the caller with the fewest running requests is next.
+    /// Identifies the caller. Among queued requests, the one whose caller has the fewest running requests is next.
     pub caller: u64,
     /// 1 is the highest priority and 255 the lowest. 0 means 128.
     pub priority: u8,
@@ -291,7 +292,7 @@ pub(crate) fn check_prompt(prompt: &Prompt) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Returns the completion's token limit: at most `max_tokens`, and at most what the context has room for.
+/// Returns the completion's token limit: at most `max_tokens`, and at most what remains of the context.
 ///
 /// # Errors
 /// The prompt is empty, or fills the context.

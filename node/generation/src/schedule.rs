@@ -10,8 +10,8 @@
 //! those do not stall. A free slot keeps its tokens until it is needed, so the next turn of a conversation prefills
 //! only what is new.
 //!
-//! Requests are admitted by the tokens that they reserve, which [`growth`] decides: the cache is divided into as many slots as
-//! the largest reservation leaves room for.
+//! Requests are admitted by the tokens that they reserve, which [`growth`] decides: the cache is divided into as many
+//! slots as the largest reservation allows.
 
 mod growth;
 
@@ -35,8 +35,8 @@ const CHUNK_MAX: usize = 128;
 /// While a line runs, the chunk size is divided by this, since a chunk must fit between two parts.
 const LINE_CHUNK_DIVISOR: usize = 4;
 
-/// The fewest tokens in a prefill run. ONNX Runtime uses a different attention kernel for a single token, which rounds
-/// differently. A completion would then depend on how its prompt was chunked, and so on the other callers.
+/// The minimum number of tokens in a prefill run. ONNX Runtime uses a different attention kernel for a single token,
+/// which rounds differently. A completion would then depend on how its prompt was chunked, and so on the other callers.
 const PREFILL_MIN: usize = 2;
 
 /// The default priority. It is in the middle, so that lower priorities exist.
@@ -49,7 +49,7 @@ const OLDEST_EVERY: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) cache: Capacity,
-    /// The most queued requests.
+    /// The maximum number of queued requests.
     pub(crate) waiting: usize,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct SlotRequest {
 }
 
 impl SlotRequest {
-    /// Returns the most tokens that the request can reach.
+    /// Returns the maximum number of tokens that the request can reach.
     fn tokens(&self) -> usize {
         self.prompt.len() + self.completion_max
     }
@@ -117,7 +117,7 @@ pub(crate) struct Schedule {
 #[derive(Debug)]
 struct Waiting {
     slot_request: SlotRequest,
-    /// The tokens that its slot must have room for.
+    /// The tokens that the request's slot must be able to hold.
     reserved: usize,
     /// The request's state before it paused, if it did.
     paused: Option<Request>,
@@ -140,9 +140,9 @@ struct Slot {
 struct Request {
     id: u64,
     caller: u64,
-    /// The most tokens that the request can reach.
+    /// The maximum number of tokens that the request can reach.
     tokens_max: usize,
-    /// The tokens that every layout must have room for while the request runs.
+    /// The tokens that every layout must be able to hold while the request runs.
     reserved: usize,
     /// The prompt tokens that were reused from an earlier request.
     reused: usize,
@@ -212,8 +212,7 @@ impl Schedule {
         (layout != self.layout).then(|| self.resize(layout))
     }
 
-    /// Changes to a layout that has room for all running requests. Of the free slots, the next request's prefix is kept
-    /// first.
+    /// Changes to a layout that fits all running requests. Of the free slots, the next request's prefix is kept first.
     fn resize(&mut self, layout: Layout) -> Resize {
         let continued =
             self.next_in_turn().and_then(|next| self.slot_for(&self.waiting[next].slot_request.prompt));
@@ -361,7 +360,7 @@ impl Schedule {
         paused.or_else(|| self.waiting.iter().enumerate().min_by_key(turn).map(|(at, _)| at))
     }
 
-    /// Admits the next request to a slot. Returns `false` if there is no request, or no room for it.
+    /// Admits the next request to a slot. Returns `false` if there is no request, or no capacity for it.
     fn admit(&mut self) -> bool {
         let Some(at) = self.next_in_turn() else { return false };
         let next = &self.waiting[at];

@@ -55,7 +55,7 @@ struct Variant {
     environment: Environment<'static>,
     /// Whether the template knows the role `developer`.
     has_developer: bool,
-    /// Whether it rejects a message that has calls, content and `thinking`, as that of gpt-oss does.
+    /// Whether it rejects a message that has calls, content and `thinking`, as gpt-oss's template does.
     rejects_thinking_with_content: bool,
     tools: ToolSupport,
     reasoning_syntax: Option<ReasoningSyntax>,
@@ -130,7 +130,7 @@ impl ChatTemplate {
     /// Adds the template for requests with tools.
     ///
     /// # Errors
-    /// As [`Self::new`].
+    /// Same as [`Self::new`].
     pub(crate) fn set_tool_use(&mut self, source: &str) -> Result<(), String> {
         self.tool_use = Some(Self::new(source, self.special_tokens.clone())?.default);
         Ok(())

@@ -350,7 +350,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
         };
         assert_eq!(fault.code, FaultCode::InvalidParams);
         assert!(fault.message.contains(expected), "{fault}");
-        // Gateways route on the wording of these faults, also those of other releases.
+        // Gateways route on the wording of these faults, including gateways of other releases.
         let is_context = ["shorten it", "has more than 1000 tokens", "bytes: at most"].contains(&expected);
         assert_eq!(lineside_gateway_upstream::is_context_fault(&fault), is_context, "{fault}");
     }

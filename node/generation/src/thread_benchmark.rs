@@ -30,7 +30,7 @@ const MODELS_IN_MEMORY: u64 = 3;
 /// The tokens in the timed prompt, which is the size of a chunk while other requests decode.
 const PROMPT_TOKENS: usize = 32;
 
-/// The most and the fewest pairs of runs, and their time budget. The median counts.
+/// The maximum and minimum number of pairs of runs, and their time budget. The median counts.
 const PAIRS_MAX: usize = 31;
 const PAIRS_MIN: usize = 3;
 const PAIRS_TIME_MAX: Duration = Duration::from_millis(600);

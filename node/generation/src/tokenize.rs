@@ -11,8 +11,8 @@ use crate::{
     request::{PROMPT_BYTES_MAX, invalid},
 };
 
-/// The most tokens in a request or a response: twice the longest common context, since clients count tokens to decide
-/// what to cut.
+/// The maximum number of tokens in a request or a response: twice the longest common context, since clients count
+/// tokens to decide what to cut.
 const TOKENS_MAX: usize = 256 << 10;
 
 #[derive(Deserialize)]

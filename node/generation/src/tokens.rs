@@ -146,7 +146,7 @@ impl TextTokenizer {
         if is_part { bytes } else { Vec::new() }
     }
 
-    /// As [`Self::piece`], but a special token has its name.
+    /// Like [`Self::piece`], but a special token has its name.
     pub(crate) fn visible_piece(&self, token: u32) -> String {
         Some(self.piece(token))
             .filter(|piece| !piece.is_empty())

@@ -53,7 +53,7 @@ pub(super) struct RequestState {
     pub(super) text: CompletionText,
     pub(super) usage: Usage,
     pub(super) tokens_max: usize,
-    /// The channel has room for the whole completion.
+    /// The channel's capacity covers the whole completion.
     pub(super) tokens: mpsc::Sender<GeneratedToken>,
     pub(super) outcome: oneshot::Sender<Result<GenerationResult, Fault>>,
     /// Notified while the request is paused.
@@ -91,7 +91,7 @@ impl Worker {
             self.prefill();
             self.give_way();
             self.step();
-            // Grow before new requests take the room.
+            // Grow the running requests' reservations before new requests take the space.
             self.grow();
             keep_alive_at = self.keep_alive(keep_alive_at);
         }
@@ -253,7 +253,7 @@ impl Worker {
         }
     }
 
-    /// Makes room for the generations that have filled their reservation, or pauses them.
+    /// Grows the reservations that generations have filled, or pauses those generations.
     fn grow(&mut self) {
         while let Some(Growth { id, displaced, resize, swap }) = self.schedule.grow() {
             if let Some(resize) = resize {

@@ -10,7 +10,7 @@ use crate::{
 /// Like [`analyze`], but discards the analysis of the graph.
 ///
 /// # Errors
-/// As [`analyze`].
+/// Same as [`analyze`].
 #[deprecated(note = "use `analyze`")]
 pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
     analyze(model, limits).map(|(scanned, _)| scanned)

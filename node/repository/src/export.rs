@@ -24,10 +24,11 @@ use crate::{
 /// The directories of a folder that are searched for graphs, in order of preference.
 const GRAPH_DIRECTORIES: [&str; 3] = ["", "onnx", "weights/onnx"];
 
-/// The most directory entries that are searched for graphs, so that a directory given by mistake cannot stall a scan.
+/// The maximum number of directory entries that are searched for graphs, so that a directory given by mistake cannot
+/// stall a scan.
 const ENTRIES_MAX: usize = 4096;
 
-/// The most graphs that a message names.
+/// The maximum number of graphs that a message names.
 const NAMED_MAX: usize = 8;
 
 /// A folder with one ONNX graph to serve.

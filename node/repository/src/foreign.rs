@@ -133,12 +133,12 @@ impl fmt::Display for Foreign {
 const ONNX_EXTENSION: &str = ".onnx";
 const GGUF_EXTENSION: &str = ".gguf";
 
-/// Whether a file's name is that of a model.
+/// Whether a file name indicates a model.
 pub(crate) fn is_model(name: &str) -> bool {
     ends_with(name, ONNX_EXTENSION) || is_gguf(name)
 }
 
-/// Whether a file's name or path is that of a language model of llama.cpp.
+/// Whether a file name or path indicates a GGUF file, llama.cpp's format for language models.
 pub fn is_gguf(path: impl AsRef<OsStr>) -> bool {
     ends_with(&path.as_ref().to_string_lossy(), GGUF_EXTENSION)
 }
@@ -148,7 +148,7 @@ pub(crate) fn is_projector(name: &str) -> bool {
     is_gguf(name) && name.to_ascii_lowercase().contains("mmproj")
 }
 
-/// Whether a file's name is that of a WebAssembly module.
+/// Whether a file name indicates a WebAssembly module.
 pub(crate) fn is_wasm(name: &str) -> bool {
     ends_with(name, ".wasm")
 }

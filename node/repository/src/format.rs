@@ -21,7 +21,7 @@ use crate::{
     settings::{Source, TaskSchema, settings_text},
 };
 
-/// The directory of known answers, beside a pipeline's file.
+/// The directory of golden test cases, beside a pipeline's file.
 pub(crate) const GOLDEN: &str = "golden";
 
 /// The extensions of the signature files beside a model's file.
@@ -118,7 +118,7 @@ pub(crate) fn wasm_module_in(directory: &Path) -> Option<PathBuf> {
     }
 }
 
-/// Returns the stamps of a pipeline's file, its signatures and its known answers.
+/// Returns the stamps of a pipeline's file, its signatures and its golden test cases.
 pub(crate) fn pipeline_stamps(root: &Path, file: &Path) -> Stamps {
     let signatures = SIGNATURES.map(|extension| file.with_extension(extension));
     let stamps = Stamps::default().with_files(root, signatures.iter().map(PathBuf::as_path).chain([file]));

@@ -11,13 +11,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use self::labels::Labels;
 
-/// The most elements of a tensor whose values are tracked, because it may be a shape.
+/// The maximum number of elements of a tensor whose values are tracked, because it may be a shape.
 pub(crate) const NUMBERS_MAX: usize = 16;
 
 /// The longest name in a message, in characters.
 const QUOTED_CHARS_MAX: usize = 64;
 
-/// The most inputs of one node that are followed. A pipeline concatenates at most one for each column.
+/// The maximum number of inputs of one node that are followed. A pipeline concatenates at most one for each column.
 pub(crate) const NODE_INPUTS_MAX: usize = 1024;
 
 /// The memory limit for a graph and its analysis, about 50,000 nodes. An isolation forest has a tenth of that.
@@ -29,7 +29,7 @@ const VALUE_BYTES: usize = 768;
 /// Upper bound on the memory for one attribute, without its name.
 const ATTRIBUTE_BYTES: usize = 256;
 
-/// The most attributes of a node. A tree ensemble, which has the most, has 22.
+/// The maximum number of attributes of a node. A tree ensemble, which has the most, has 22.
 pub(crate) const ATTRIBUTES_MAX: usize = 64;
 
 #[derive(Debug, Default)]

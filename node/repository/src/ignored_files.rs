@@ -12,7 +12,7 @@ use crate::{
     export::folder_of_graph, foreign::is_gguf, language_model::language_model_error, layout::DESCRIPTIONS,
 };
 
-/// The most files of one directory that get a warning, because warnings are sent with the model's state.
+/// The maximum number of files of one directory that get a warning, because warnings are sent with the model's state.
 const NAMED_MAX: usize = 4;
 
 impl Files {

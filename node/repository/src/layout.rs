@@ -25,11 +25,12 @@ pub(crate) const SETTINGS_FILES: [&str; 2] = ["model.toml", "config.pbtxt"];
 /// The largest ONNX file. Protobuf, its encoding, is limited to 2 GiB.
 pub const MODEL_BYTES_MAX: u64 = (2 << 30) - 1;
 
-/// The most versions that a node serves, across all models. Each takes a session and a thread per core, and a machine
-/// has memory for a few hundred.
+/// The maximum number of versions that a node serves, across all models. Each takes a session and a thread per core,
+/// and a machine has memory for a few hundred.
 pub const VERSIONS_MAX: usize = 1024;
 
-/// The most models in a repository. Their list, with one entry each, must fit into one document between members.
+/// The maximum number of models in a repository. Their list, with one entry each, must fit into one document between
+/// members.
 pub const MODELS_MAX: usize = 4096;
 
 /// One version of a model, as it is named on disk.

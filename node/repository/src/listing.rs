@@ -26,14 +26,15 @@ use crate::{
 use contents::{ModelListing, Place, Scan};
 use rejected_entry::RejectedEntry;
 
-/// The most versions of one model that are listed, so that a directory given by mistake cannot exhaust memory. The
-/// highest ones are kept.
+/// The maximum number of versions of one model that are listed, so that a directory given by mistake cannot exhaust
+/// memory. The highest ones are kept.
 const LISTED_VERSIONS_MAX: usize = 100_000;
 
-/// The most companion files that are tracked for a single-file model. Models with external data have a few hundred.
+/// The maximum number of companion files that are tracked for a single-file model. Models with external data have a few
+/// hundred.
 const COMPANIONS_MAX: usize = 4096;
 
-/// The most rejected entries that are reported individually.
+/// The maximum number of rejected entries that are reported individually.
 const REJECTED_MAX: usize = 256;
 
 /// Lists the repository. If it holds more than [`MODELS_MAX`] models, the `known` ones take precedence.

@@ -50,7 +50,7 @@ const EXPECTED: &str =
 pub struct LocalVersion {
     /// The model name derived from its path, if that is a valid name.
     pub name: Option<ModelName>,
-    /// Its files by their manifest paths.
+    /// The version's files by their manifest paths.
     pub files: BTreeMap<String, PathBuf>,
 }
 
@@ -93,7 +93,7 @@ impl LocalVersion {
         let (directory, file) = (real.parent()?, real.file_name()?.to_str()?);
         let is_version =
             directory.file_name().is_some_and(|name| name.to_string_lossy().parse::<u64>().is_ok());
-        // Any other directory's name may be that of an unrelated model.
+        // Any other directory may have the name of an unrelated model.
         let folder = if is_version { directory.parent()? } else { directory };
         let of_folder = name_of(folder).filter(|_| has_model_file(directory) || folder.join("1").is_dir());
         let (own, name) = match file.rsplit_once('.')? {

@@ -10,12 +10,12 @@ use lineside_wire::{ModelVersion, VersionPolicy};
 
 use crate::settings::{Versions, VersionsWord};
 
-/// The most versions of an explicit list that are reported. Each node's model list repeats the policy for every
-/// version.
+/// The maximum number of versions of an explicit list that are reported. Each node's model list repeats the policy for
+/// every version.
 const REPORTED_MAX: usize = 64;
 
-/// The most older versions that are tried when newer ones fail to load. Thousands may be stored, and each attempt costs
-/// a full load.
+/// The maximum number of older versions that are tried when newer ones fail to load. Thousands may be stored, and each
+/// attempt costs a full load.
 const FALLBACKS_MAX: usize = 64;
 
 /// Returns how many of the highest versions may serve under a policy, including fallbacks.

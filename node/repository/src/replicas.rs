@@ -49,7 +49,7 @@ pub struct ClusterModels {
 pub struct Replica {
     /// The model's name.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
     /// A repository that holds this version and no other.
     pub repository: PathBuf,
@@ -60,7 +60,7 @@ pub struct Replica {
 pub struct WithheldVersion {
     /// The model's name.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
     /// The reason and the remedy, for a user. `None` omits the version from the model list, like any that the policy
     /// does not choose.
@@ -87,12 +87,12 @@ impl ClusterModels {
 pub struct VersionFiles {
     /// The model's name.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
     /// Whether it is a replica, rather than a version that a user put into the repository.
     pub is_copy: bool,
-    /// Its files by their manifest paths, which are the same on every member. The version's own files are below
-    /// `version/`, and the model's shared files are beside that.
+    /// The version's files by their manifest paths, which are the same on every member. The version's own files are
+    /// below `version/`, and the model's shared files are beside that.
     pub files: BTreeMap<String, PathBuf>,
     /// The number of replicas that its settings request. 0 means every machine.
     pub copies: u16,

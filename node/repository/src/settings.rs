@@ -90,7 +90,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the most rows per request that a `config.pbtxt` allows, or 0 if there is no such limit.
+    /// Returns the maximum number of rows per request that a `config.pbtxt` allows, or 0 if there is no such limit.
     pub fn rows_max(&self) -> u32 {
         self.declared.as_ref().map_or(0, |declared| declared.max_batch_size)
     }
@@ -102,7 +102,7 @@ pub type TaskSchema = &'static [TaskSection];
 /// The section of one task kind.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskSection {
-    /// As in `[name]`.
+    /// The section's name, as in `[name]`.
     pub name: &'static str,
     /// Checks the section's keys and types, and returns the files that it reads, so that a change of one is noticed.
     pub check: fn(ValueDeserializer<'_>) -> Result<Vec<String>, toml::de::Error>,

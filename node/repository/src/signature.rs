@@ -19,7 +19,7 @@ const GRAPH_INPUT: u64 = 11;
 const GRAPH_OUTPUT: u64 = 12;
 const TENSOR_NAME: u64 = 8;
 
-/// The most inputs, outputs and weights that are read. The largest models have a few thousand.
+/// The maximum number of inputs, outputs and weights that are read. The largest models have a few thousand.
 const FIELDS_MAX: usize = 1 << 16;
 
 /// The largest description of one of them. A name and a few dimensions take about 100 bytes.

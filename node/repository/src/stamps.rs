@@ -13,8 +13,8 @@ use std::{
 
 use crate::{digest::Sha256, layout::is_module_directory};
 
-/// The most files of a version that are stamped, and the depth limit below its directory. Models with external data
-/// have a few hundred files.
+/// The maximum number of files of a version that are stamped, and the depth limit below its directory. Models with
+/// external data have a few hundred files.
 const FILES_MAX: usize = 4096;
 const DEPTH_MAX: usize = 4;
 

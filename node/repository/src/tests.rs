@@ -8,7 +8,7 @@ use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{settings::Source, *};
 
-/// A repository in a directory of its own.
+/// A repository in a separate directory.
 struct TestRepository(tempfile::TempDir);
 
 impl TestRepository {

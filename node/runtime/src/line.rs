@@ -25,8 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// gaps.
 const RESUME_FOR: Duration = Duration::from_millis(20);
 
-/// The most preemptions of one run. It then runs to completion, since a run that is longer than the line's gaps would
-/// otherwise never finish.
+/// The maximum number of preemptions of one run. It then runs to completion, since a run that is longer than the line's
+/// gaps would otherwise never finish.
 const PREEMPTIONS_MAX: usize = 2;
 
 /// The minimum time after a part during which the next one is expected. Short steps cost throughput, so they are used
@@ -145,7 +145,7 @@ impl LineGate {
     /// requested a stop.
     ///
     /// # Errors
-    /// Those of `run`.
+    /// Same as `run`.
     pub fn run_preemptible<T>(
         &self,
         stopper: &Arc<dyn Stopper>,

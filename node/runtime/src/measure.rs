@@ -26,13 +26,14 @@ pub use rows::agree;
 
 use crate::backend::{RunError, Session};
 
-/// The batch sizes that are timed: one row, a few, and the most that still benefited any measured model.
+/// The batch sizes that are timed: one row, a few, and the largest that still benefited any measured model.
 const SIZES: [u64; 3] = [1, 4, 16];
 
 /// The time budget for all timings, which is added to the model's load time.
 const TIME_MAX: Duration = Duration::from_millis(300);
 
-/// The most runs per batch size. The fastest counts, since slower ones were delayed by other work on the machine.
+/// The maximum number of runs per batch size. The fastest counts, since slower ones were delayed by other work on the
+/// machine.
 const RUNS_MAX: u32 = 50;
 
 /// The speed-up that a batch size must reach for the next larger one to be tried.

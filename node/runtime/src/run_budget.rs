@@ -1,8 +1,8 @@
 //! The memory budget that all runs of a node share.
 //!
-//! The backend's allocator charges each tensor to the run on its thread, and fails the run when the budget has no room.
-//! Decoding an image counts as a run too.
-//! A failed run frees all that it had, so no run waits while it holds memory, and there is no deadlock.
+//! The backend's allocator charges each tensor to the run on its thread, and fails the run when the budget is
+//! exhausted. Decoding an image counts as a run too. A failed run frees all that it had, so no run waits while it holds
+//! memory, and there is no deadlock.
 //!
 //! ```text
 //!   a tensor does not fit ─┬─ the run alone is above its limit ─▸ too large, permanently
@@ -27,7 +27,7 @@ use crate::{backend::RunError, memory::total_bytes};
 
 const MIB: u64 = 1 << 20;
 
-/// What the default budget leaves for the program and its models, before it takes half of the rest.
+/// The memory that the default budget leaves for the program and its models, before it takes half of the rest.
 const BASE_BYTES: u64 = 384 * MIB;
 
 /// The smallest default. It holds a few runs of ResNet-50.

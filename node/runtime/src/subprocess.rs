@@ -37,10 +37,10 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much of stderr is retained. It is the tail, which has the reason for a crash.
 const STDERR_BYTES_MAX: usize = 4 << 10;
 
-/// The most characters of stderr that an error message quotes.
+/// The maximum number of characters of stderr that an error message quotes.
 const TAIL_CHARS_MAX: usize = 300;
 
-/// The most lines of stderr that an error message quotes.
+/// The maximum number of lines of stderr that an error message quotes.
 const TAIL_LINES_MAX: usize = 3;
 
 /// A child process that is killed on drop, with all of its descendants.

@@ -1,4 +1,4 @@
-//! The validation run: the first load of a model, in a process of its own. Settings and messages call it a *trial*.
+//! The validation run: the first load of a model, in a separate process. Settings and messages call it a *trial*.
 //!
 //! ```text
 //!   validate ── request, one line of JSON ──> child: limits itself, opens, warms up, measures ── report, one line ──> results

@@ -1,4 +1,4 @@
-//! Injects network faults, through a relay before each member whose plan has one.
+//! Injects network faults, through a relay in front of each member whose [`Plan`] requests one.
 
 use lineside_lab::relay::{Counts, LinkFaults, Relay};
 

@@ -14,7 +14,7 @@ impl TestCluster {
         self.restart_as(name, |plan| plan).await;
     }
 
-    /// As [`Self::restart`], with a changed plan.
+    /// Like [`Self::restart`], with a changed plan.
     pub async fn restart_as(&mut self, name: &str, change: impl FnOnce(Plan) -> Plan) {
         let old = self.members.remove(name).expect("a member of that name");
         let plan = restart_plan(&old);
@@ -28,12 +28,12 @@ impl TestCluster {
         self.restart_all(&[], |plan| plan).await;
     }
 
-    /// As [`Self::restart_all_at_once`], with changed plans.
+    /// Like [`Self::restart_all_at_once`], with changed plans.
     pub async fn restart_all_at_once_as(&mut self, change: impl Fn(Plan) -> Plan) {
         self.restart_all(&[], change).await;
     }
 
-    /// As [`Self::restart_all_at_once`], but the members in `dead` stay down.
+    /// Like [`Self::restart_all_at_once`], but the members in `dead` stay down.
     pub async fn restart_all_but(&mut self, dead: &[&str]) {
         self.restart_all(dead, |plan| plan).await;
     }

@@ -26,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(2);
 /// How long queued requests may still be sent after the end of a step.
 const LATE_MAX: Duration = Duration::from_secs(10);
-/// The most requests in flight: two nodes, which each queue 64, have room for them while the third is dead.
+/// The maximum number of requests in flight: two nodes, which each queue 64, can hold them while the third is dead.
 const IN_FLIGHT_MAX: usize = 96;
 /// The timer's resolution. A request that is sent within it of its scheduled time does not count as late.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
@@ -177,7 +177,7 @@ pub(super) async fn run(endpoint: &Endpoint, rate: u32, length: Duration) -> Run
     run
 }
 
-/// Sends one request with inputs of its own. Returns the outcome, and the HTTP client if its connection can be reused.
+/// Sends one request with unique inputs. Returns the outcome, and the HTTP client if its connection can be reused.
 async fn send(
     endpoint: &Endpoint,
     caller: Option<Http>,

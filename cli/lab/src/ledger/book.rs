@@ -12,13 +12,15 @@ use super::{
 /// The number of consecutive correct responses that shows recovery from a fault.
 const RECOVERED_AFTER: u32 = 10;
 
-/// The most unrecovered faults that are tracked. Further ones are counted, but their recovery is not measured.
+/// The maximum number of unrecovered faults that are tracked. Further ones are counted, but their recovery is not
+/// measured.
 const FAULTS_OPEN_MAX: usize = 256;
 
-/// The most messages that are kept for each kind of failure: the first ones are the most informative.
+/// The maximum number of messages that are kept for each kind of failure: the first ones are the most informative.
 const COMPLAINTS_MAX: usize = 8;
 
-/// The most distinct node names and error codes that are counted: a test has few, but a response could contain any.
+/// The maximum number of distinct node names and error codes that are counted: a test has few, but a response could
+/// contain any.
 const NAMES_MAX: usize = 512;
 
 #[derive(Debug, Default)]

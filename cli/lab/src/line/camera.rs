@@ -17,7 +17,7 @@ use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{Part, part::empty_tray};
 
-/// The most concurrent connections. A station needs one, and so does its standby.
+/// The maximum number of concurrent connections. A station needs one, and so does its standby.
 const CONNECTIONS_MAX: usize = 8;
 
 /// A running camera. It stops when it is dropped.

@@ -54,7 +54,7 @@ static PIECES: LazyLock<Vec<Piece>> = LazyLock::new(|| {
 /// A tray with six pockets.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// Its part number.
+    /// The part number.
     pub number: u16,
     /// The true label of each piece on it, row by row. An empty pocket has none.
     pub labels: Vec<&'static str>,

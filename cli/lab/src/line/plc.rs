@@ -21,7 +21,7 @@ pub struct Plc {
     poll: Duration,
 }
 
-/// What the PLC read for a part.
+/// The result that the PLC read for a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
     /// [`Self::OK`], [`Self::NOK`] or [`Self::ERROR`].

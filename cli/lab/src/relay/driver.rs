@@ -23,7 +23,7 @@ use super::{
 /// The longest UDP packet.
 const PACKET_BYTES_MAX: usize = 65_536;
 
-/// The most senders, each with a socket. Beyond that, the least recently seen one is evicted.
+/// The maximum number of senders, each with a socket. Beyond that, the least recently seen one is evicted.
 const SENDERS_MAX: usize = 256;
 
 /// The idle time after which a sender is evicted. Connections between members carry a packet twice a second.
@@ -31,11 +31,11 @@ const SENDER_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How often idle senders are evicted.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most delayed packets in one relay: a second of delay at a few thousand packets a second. Further ones are
-/// dropped, as in a router.
+/// The maximum number of delayed packets in one relay: a second of delay at a few thousand packets a second. Further
+/// ones are dropped, as in a router.
 const DELAYED_MAX: usize = 8192;
 
-/// The most queued packets from the member. Its sockets buffer more.
+/// The maximum number of queued packets from the member. Its sockets buffer more.
 const REPLIES_MAX: usize = 256;
 
 /// The pause after a socket error, so that a persistent error causes no busy loop.

@@ -15,7 +15,7 @@ pub struct LinkFaults {
     pub damage: f64,
     /// The fixed delay of each packet.
     pub delay: Duration,
-    /// The most additional random delay, which reorders packets.
+    /// The maximum additional random delay, which reorders packets.
     pub jitter: Duration,
     /// Longer packets are dropped, as on a path with a smaller MTU; 0 means no limit.
     pub bytes_max: usize,

@@ -17,13 +17,13 @@ const LEAD_OUT: Duration = Duration::from_secs(5);
 /// The range of the gap between two changes: time for four nodes on few cores to copy, validate and load a version.
 const GAP_MS: [u64; 2] = [3_000, 8_000];
 
-/// The most pushed versions that exist at once: the newest serves, and nodes keep the two before it.
+/// The maximum number of pushed versions that exist at once: the newest serves, and nodes keep the two before it.
 const VERSIONS_MAX: usize = 3;
 
 /// Makes a seed's changes independent of its faults.
 const SALT: u64 = 0x6d6f_6465_6c73;
 
-/// What happens to a version.
+/// An operation on a model version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Push,
@@ -32,14 +32,14 @@ pub(super) enum Action {
     Rollback(u64),
 }
 
-/// One change.
+/// A scheduled change of a model's versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     /// The time since the first request.
     pub(super) at: Duration,
     pub(super) version: u64,
     pub(super) action: Action,
-    /// The first member that is asked to do it.
+    /// The member to which the command is sent first.
     pub(super) by: &'static str,
 }
 

@@ -13,9 +13,9 @@ use serde::{Serialize, Serializer};
 pub(super) const NODES: [&str; 4] = ["press", "weld", "paint", "drill"];
 pub(super) const GATEWAYS: [&str; 2] = ["north", "south"];
 
-/// The most concurrent faults.
+/// The maximum number of concurrent faults.
 pub(super) const FAULTS_AT_ONCE_MAX: usize = 2;
-/// The most gateways with a fault at one time: the other one must carry the load.
+/// The maximum number of gateways with a fault at one time: the other one must carry the load.
 const GATEWAYS_BROKEN_MAX: usize = GATEWAYS.len() - 1;
 
 /// The duration of load before the first fault, as a baseline.
@@ -218,7 +218,7 @@ impl Schedule {
             }
             let kind = deck.pop();
             if kind == Some(Kind::DeadlyInput) {
-                // It starts after all members have recovered, and every later fault starts after it.
+                // This fault starts after all members have recovered, and every later fault starts after it.
                 let recovered_at =
                     faults.iter().map(|fault| fault.end() + RECOVERY_TIME).fold(at, Duration::max);
                 let fault = choose(&mut random, Kind::DeadlyInput, recovered_at, last, &faults);

@@ -14,7 +14,7 @@ const LATENCY_US_MAX: u64 = 120_000_000;
 const COOLDOWN: Duration = Duration::from_secs(2);
 /// The number of consecutive correct responses, to requests that began after a fault, that shows recovery.
 const RECOVERY_STREAK: u32 = 10;
-/// The most failure messages that are kept.
+/// The maximum number of failure messages that are kept.
 const COMPLAINTS_MAX: usize = 8;
 
 /// The guarantee for a request, which determines the errors that it may end with.

@@ -146,7 +146,7 @@ fn exit_of_authority(error: &AuthorityError) -> Exit {
     if is_file_problem { Exit::Config } else { Exit::Failure }
 }
 
-/// As [`exit_of_authority`].
+/// Like [`exit_of_authority`], for an identity's error.
 fn exit_of_identity(error: &IdentityError) -> Exit {
     if let IdentityError::Authority(error) = error {
         return exit_of_authority(error);

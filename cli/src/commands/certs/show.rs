@@ -158,7 +158,7 @@ impl ShowArgs {
         let (identity, problem) = match Identity::load(&directories[0]) {
             Ok(identity) => (Some(identity), None),
             Err(IdentityError::Missing(_)) => (None, None),
-            // A directory that the user named may hold certificates that are no identity.
+            // A directory that the user named may hold certificates that do not form an identity.
             Err(IdentityError::Incomplete(_)) if is_named => (None, None),
             Err(error) => {
                 let what = format!("the identity in {} cannot be used", directories[0].display());

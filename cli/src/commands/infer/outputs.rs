@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::output::time_us;
 
-/// The most elements of an output that the text shows. `-o json` has all.
+/// The maximum number of elements of an output that the text shows. `-o json` has all.
 const SHOWN_MAX: usize = 16;
 
 /// Returns the response as one JSON object, with elements flattened in row-major order. A prediction's fields replace

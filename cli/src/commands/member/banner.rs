@@ -27,7 +27,7 @@ const MODELS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between polls of whether the models have loaded.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The most unserved models that the banner names.
+/// The maximum number of unserved models that the banner names.
 const NAMED_MAX: usize = 8;
 
 /// The banner's text, except for the models, which are still loading.

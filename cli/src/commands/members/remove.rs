@@ -33,7 +33,7 @@ impl RemoveArgs {
         // A member that has left is listed only until the local member restarts.
         let mut unlisted = remembered_members(&state_directory(&config));
         unlisted.retain(|node| rows.iter().all(|row| row.node != *node));
-        // After a reinstall, the name is also that of the live machine.
+        // After a reinstall, the live machine has the same name.
         let gone =
             Vec::from_iter(rows.iter().filter(|row| ["down", "left"].contains(&row.state.as_str())).cloned());
         let row = match select(&gone, &name).or_else(|_| select(&rows, &name)) {

@@ -32,7 +32,7 @@ use crate::{
     shared_args::flags,
 };
 
-/// The most images in one comparison, whose run times and changes are held in memory.
+/// The maximum number of images in one comparison, whose run times and changes are held in memory.
 const IMAGES_MAX: i64 = 1_000_000;
 
 /// `lineside models compare`.

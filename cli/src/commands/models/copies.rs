@@ -17,7 +17,7 @@ use crate::{
     output::{self, Format, FormatArgs, Table},
 };
 
-/// The number of polls, and their interval, with which a push waits for its replica to be announced.
+/// How many times, and how often, a push polls for the announcement of its replica.
 const ANNOUNCEMENT_POLLS: usize = 100;
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 
@@ -46,7 +46,7 @@ struct Content {
 #[derive(Debug, Serialize)]
 struct Holder {
     name: String,
-    /// `by hand`, `copy`, `copying`.
+    /// The replica's state: `by hand` (an operator put the files there), `copy` or `copying`.
     state: &'static str,
 }
 

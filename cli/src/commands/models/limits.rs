@@ -24,10 +24,10 @@ use crate::{
     output::{self, Format},
 };
 
-/// The fewest images that show how parts vary.
+/// The minimum number of images that show how parts vary.
 const IMAGES_MIN: usize = 10;
 
-/// The most records that are read.
+/// The maximum number of records that are read.
 const RECORDS_MAX: i64 = 100_000;
 
 /// `lineside models limits`.

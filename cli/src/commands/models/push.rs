@@ -357,7 +357,7 @@ async fn wait_for_announcement(
     Ok(rows)
 }
 
-/// Sends a version to the first member that has room. Returns that member's name and response.
+/// Sends a version to the first member that has capacity for it. Returns that member's name and response.
 async fn send(
     client: &Client,
     rows: &[MemberRow],
@@ -388,7 +388,7 @@ async fn send(
         });
         match Box::pin(result).await {
             Ok(result) => return Ok((member, result)),
-            // The next member may have room.
+            // The next member may have capacity.
             Err(PushError::Refused(fault))
                 if matches!(fault.code, FaultCode::LimitExceeded | FaultCode::Busy)
                     && targets.peek().is_some() =>

@@ -17,7 +17,7 @@ use crate::{
     output,
 };
 
-/// The number of images that are fetched concurrently, and thus the most that are in memory.
+/// The number of images that are fetched concurrently, which also limits those in memory.
 const CONCURRENT_IMAGES_MAX: usize = 4;
 
 pub(crate) struct Source<'a> {
@@ -112,7 +112,7 @@ impl<'a> Source<'a> {
 pub(crate) async fn serving_details(client: &Client, name: &str) -> Result<Option<ModelInfo>, Failure> {
     let rows = members(client).await?.members;
     let Some((row, model)) = serving(&rows, name) else { return Ok(None) };
-    // The member list omits task settings when it has no room for them.
+    // A truncated member list omits task settings.
     if model.engine.iter().flat_map(|engine| &engine.tasks).any(|task| !task.settings.is_empty()) {
         return Ok(Some(model.clone()));
     }

@@ -22,7 +22,8 @@ use super::{
     response::{Data, check, tensors, to_json},
 };
 
-/// The most fields of a request: enough for the parameters and the inputs of any model that is called this way.
+/// The maximum number of fields of a request: enough for the parameters and the inputs of any model that is called this
+/// way.
 const FIELDS_MAX: usize = 2 * PARAMETERS_MAX;
 
 /// The hint in the error for an output that JSON cannot represent.

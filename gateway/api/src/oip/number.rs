@@ -11,7 +11,7 @@ const POWERS: [f64; 23] = [
     1e19, 1e20, 1e21, 1e22,
 ];
 
-/// The most digits that always fit in a `u64`.
+/// The maximum number of digits that always fit in a `u64`.
 const DIGITS_MAX: usize = 19;
 
 /// An `f64` represents every integer up to this one exactly.

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::fields::{INFER_FIELDS, RPC_FIELDS};
 
-/// The most parameters of a request. They must fit in the 64 KiB document that is sent to the node.
+/// The maximum number of parameters of a request. They must fit in the 64 KiB document that is sent to the node.
 pub(super) const PARAMETERS_MAX: usize = 64;
 
 /// A decoded request. It has not been validated against the model.
@@ -143,7 +143,7 @@ struct OutputParameters {
 /// Parses JSON-RPC params, which name the model and have no binary tensors.
 ///
 /// # Errors
-/// As [`parse`].
+/// Same as [`parse`].
 pub fn parse_named(params: &str) -> Result<InferRequest, Fault> {
     fn named<T: DeserializeOwned>(name: &str, value: &RawValue) -> Result<T, Fault> {
         serde_json::from_str(value.get()).map_err(|error| invalid(format!("params: {name}: {error}")))

@@ -9,11 +9,11 @@ use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
-/// The most numbers in a context, which hold 150 kB of text. Each takes up to nine bytes of a line, and many releases
-/// of Ollama's CLI and Go library reject a line over 512 kB, even if they do not need the context.
+/// The maximum number of numbers in a context, which hold 150 kB of text. Each takes up to nine bytes of a line, and
+/// many releases of Ollama's CLI and Go library reject a line over 512 kB, even if they do not need the context.
 const NUMBERS_MAX: usize = 50_000;
 
-/// The most turns, which corresponds to the message limit of `/api/chat`.
+/// The maximum number of turns, which corresponds to the message limit of `/api/chat`.
 const TURNS_MAX: usize = 5_000;
 
 /// A conversation. Clients keep it across upgrades, so its field names must not change.

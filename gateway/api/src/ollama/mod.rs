@@ -1,7 +1,7 @@
 //! Ollama's API, for existing front ends and programs.
 //!
-//! It serves the cluster's models. The routes that change models (pull, create, delete) are not implemented, because
-//! `lineside models` does that.
+//! The API serves the cluster's models. The routes that change models (pull, create, delete) are not implemented,
+//! because `lineside models` does that.
 
 mod context;
 mod embeddings;

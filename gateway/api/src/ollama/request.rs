@@ -22,7 +22,7 @@ use super::{
     response::Form, schema,
 };
 
-/// The most messages in a conversation.
+/// The maximum number of messages in a conversation.
 const MESSAGES_MAX: usize = 10_000;
 
 /// A request of either route.

@@ -102,7 +102,7 @@ impl<'a> Logprobs<'a> {
     }
 }
 
-/// What the model generated for one part.
+/// The generated content of one part.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Content<'a> {
     pub(super) text: &'a str,

@@ -4,14 +4,14 @@ use lineside_gateway_core::{errors::invalid, json::bounded::List};
 use lineside_wire::{Fault, Task, bytes_tensor};
 use serde::de::DeserializeOwned;
 
-/// The most texts in one request, as in OpenAI's API.
+/// The maximum number of texts in one request, as in OpenAI's API.
 pub const ITEMS_MAX: usize = 2_048;
 
-/// The most tokens in one text. Current models accept at most 32,768.
+/// The maximum number of tokens in one text. Current models accept at most 32,768.
 const TOKENS_MAX: usize = 65_536;
 
-/// The most memory that parsing takes per byte of JSON. A token takes at least two bytes in JSON. It then takes four in
-/// its list, whose capacity may be double its length, and four in the tensor.
+/// The maximum memory that parsing takes per byte of JSON. A token takes at least two bytes in JSON. It then takes four
+/// in its list, whose capacity may be double its length, and four in the tensor.
 pub(super) const GROWTH: usize = 6;
 
 /// The items to embed.

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use memchr::memmem::Finder;
 
-/// The most parts in a form. A file and its four parameters need five.
+/// The maximum number of parts in a form. A file and its four parameters need five.
 const PARTS_MAX: usize = 16;
 
-/// The most bytes in a part's headers: enough for two headers with a long file name.
+/// The maximum number of bytes in a part's headers: enough for two headers with a long file name.
 const PART_HEAD_BYTES_MAX: usize = 4 << 10;
 
 /// The longest boundary in bytes, according to RFC 2046.

@@ -15,7 +15,7 @@ pub(super) enum Media<'a> {
 /// Content types that do not identify a format. The last is curl's default.
 const UNSPECIFIC: [&str; 3] = ["", "application/octet-stream", "application/x-www-form-urlencoded"];
 
-/// What browsers and libraries on Windows call a CSV file.
+/// The content types that browsers and libraries on Windows send for a CSV file.
 const CSV_ALIASES: [&str; 2] = ["application/vnd.ms-excel", "application/csv"];
 
 /// The media type of a Content-Type, in lower case and without parameters.

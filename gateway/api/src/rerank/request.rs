@@ -16,10 +16,10 @@ use serde_json::value::RawValue;
 
 use crate::fields::{RERANK_FIELDS, RPC_FIELDS};
 
-/// The most documents in one request, which is also the node's limit.
+/// The maximum number of documents in one request, which is also the node's limit.
 pub const DOCUMENTS_MAX: usize = 2_048;
 
-/// The most fields in a request. All formats together define fewer than 30.
+/// The maximum number of fields in a request. All formats together define fewer than 30.
 const FIELDS_MAX: usize = 64;
 
 /// A decoded request.

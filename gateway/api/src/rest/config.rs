@@ -210,7 +210,8 @@ impl VersionPolicy {
 /// size measured at load is smaller, and would make clients split their requests needlessly.
 const ROWS_UNLIMITED: u32 = 1024;
 
-/// Returns the most rows of a request, or 0 if a tensor has no batch dimension or `config.pbtxt` disables batching.
+/// Returns the maximum number of rows of a request, or 0 if a tensor has no batch dimension or `config.pbtxt` disables
+/// batching.
 fn max_batch_size(model: &ModelInfo) -> i32 {
     let has_batch_dim = |spec: &TensorSpec| spec.shape.first() == Some(&-1);
     let engine =

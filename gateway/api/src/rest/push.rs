@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 /// is complete.
 const MODEL_BYTES_MAX: usize = (2 << 30) - 1;
 
-/// The most settings and label files that can be attached to a model.
+/// The maximum number of settings and label files that can be attached to a model.
 const ATTACHMENTS_MAX: usize = 8;
 
 /// The total size limit of the attached files, of which a tokenizer is the largest.

@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// The most parameters of a load or unload request, which is more than are defined.
+/// The maximum number of parameters of a load or unload request, which is more than are defined.
 const PARAMETERS_MAX: usize = 16;
 
 /// A version of a model in the repository.

@@ -33,7 +33,7 @@ use crate::{
     state::Jobs,
 };
 
-/// The most requests in one batch, as in OpenAI's API.
+/// The maximum number of requests in one batch, as in OpenAI's API.
 const REQUESTS_MAX: usize = 50_000;
 
 /// How many of a batch's jobs are stored or read at once. Another submission waits for at most one such page.

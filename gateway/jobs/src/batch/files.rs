@@ -197,7 +197,7 @@ struct List {
     missing: Vec<String>,
 }
 
-/// `GET /v1/files` and `GET /v1/batches`: lists those of all gateways that respond.
+/// `GET /v1/files` and `GET /v1/batches`: lists the files or batches of all gateways that respond.
 pub(crate) async fn list(
     service: &JobService,
     kind: Kind,

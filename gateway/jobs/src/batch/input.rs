@@ -10,10 +10,10 @@ use serde_json::{Deserializer, value::RawValue};
 /// The characters allowed between two requests. Concatenated files have a byte order mark in the middle.
 const BLANKS: [char; 5] = [' ', '\t', '\r', '\n', '\u{feff}'];
 
-/// The most characters that an error quotes.
+/// The maximum number of characters that an error quotes.
 const QUOTED_CHARS_MAX: usize = 20;
 
-/// One request.
+/// One request of a batch file.
 #[derive(Deserialize)]
 pub struct Line<'a> {
     pub custom_id: String,
@@ -25,7 +25,7 @@ pub struct Line<'a> {
     pub is_local_only: bool,
 }
 
-/// Returns the most memory that [`read`] and the requests take: UTF-16 is copied twice, and can grow by half.
+/// Returns the maximum memory that [`read`] and the requests take: UTF-16 is copied twice, and can grow by half.
 pub(crate) fn memory_bytes(file: &[u8]) -> usize {
     if matches!(file, [0xff | 0xfe | 0, ..] | [_, 0, ..]) { file.len().saturating_mul(4) } else { file.len() }
 }

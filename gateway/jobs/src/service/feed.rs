@@ -1,6 +1,6 @@
 //! One resumable stream of the changes to a caller's jobs, on all gateways.
 //!
-//! Each gateway is long-polled for the changes after a sequence number of its own. The sequence numbers of all gateways
+//! Each gateway is long-polled for the changes after its own sequence number. The sequence numbers of all gateways
 //! together form the cursor with which a client resumes the stream.
 
 use std::{
@@ -39,7 +39,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The backoff before a member that did not respond is polled again.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The most gateways in a cursor.
+/// The maximum number of gateways in a cursor.
 const CURSOR_GATEWAYS_MAX: usize = 1000;
 
 /// One gateway's response to a poll.

@@ -15,11 +15,11 @@ const LINGER: Duration = Duration::from_secs(3600);
 /// How long an abandoned webhook is reported, so that a failure at night is still visible in the morning.
 const LOST_LINGER: Duration = Duration::from_secs(24 * 3600);
 
-/// The most receivers that are tracked. A limit is needed because clients choose the port if `jobs.webhook_hosts` names
-/// none.
+/// The maximum number of receivers that are tracked. A limit is needed because clients choose the port if
+/// `jobs.webhook_hosts` names none.
 const RECEIVERS_MAX: usize = 64;
 
-/// The most characters of a receiver or a reason. Both are gossiped with the member's state.
+/// The maximum number of characters of a receiver or a reason. Both are gossiped with the member's state.
 const CHARS_MAX: usize = 120;
 
 /// One failed attempt.

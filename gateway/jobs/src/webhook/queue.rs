@@ -12,7 +12,7 @@ use std::{
 
 use tokio::time::Instant;
 
-/// The most open requests, well below the usual limit of 1,024 open files.
+/// The maximum number of open requests, well below the usual limit of 1,024 open files.
 const REQUESTS_MAX: usize = 384;
 
 /// From this many open requests on, each server gets only one.
@@ -21,8 +21,8 @@ const ONE_PER_SERVER_FROM: usize = 256;
 /// From this many open requests on, each path gets only one.
 const ONE_PER_PATH_FROM: usize = 128;
 
-/// The most open requests to one path, and the most recent ones to one server, so that a small server is not flooded
-/// after an outage.
+/// The maximum number of open requests to one path, and of recent requests to one server, so that a small server is not
+/// flooded after an outage.
 const CONCURRENCY_MAX: usize = 8;
 
 /// How long a request counts as recent. After that its path may be hanging, which says nothing about the others.

@@ -44,7 +44,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a claim's file must be missing before the claim is deleted: a network drive's listing may be a minute old.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The most claims that one scan deletes, so that it does not time out on a network drive.
+/// The maximum number of claims that one scan deletes, so that it does not time out on a network drive.
 const CLEANUP_CLAIMS_MAX: usize = 5000;
 
 /// The size limit of a claim or heartbeat file.
@@ -171,8 +171,8 @@ impl Claims {
             let Some(holder) = lineside_disk::read(&self.claims_dir.join(&name), TEXT_BYTES_MAX)? else {
                 return Ok((count, last));
             };
-            // A new claim is empty until its creator writes its name. Until then it counts as held by a member of its
-            // own, which has no heartbeat.
+            // A new claim is empty until its creator writes its name. Until then it counts as held by a placeholder
+            // member, which has no heartbeat.
             last = Some(if holder.is_empty() { name } else { String::from_utf8_lossy(&holder).into_owned() });
             count += 1;
         }

@@ -19,10 +19,10 @@ use super::source::{Stamp, is_ignored};
 pub(super) const DONE: &str = "done";
 pub(super) const FAILED: &str = "failed";
 
-/// The most entries of a folder, results and subfolders included: each is checked in every scan.
+/// The maximum number of entries of a folder, results and subfolders included: each is checked in every scan.
 pub(super) const ENTRIES_MAX: usize = 500_000;
 
-/// The most levels of subfolders: enough for line, camera, year, month, day and hour.
+/// The maximum number of levels of subfolders: enough for line, camera, year, month, day and hour.
 pub(super) const DEPTH_MAX: usize = 8;
 
 /// The largest file that is hashed although it is too large for a job: reading more could time out on a network drive.
@@ -41,7 +41,7 @@ pub(super) struct Listing {
     pub(super) is_truncated: bool,
 }
 
-/// Lists a folder down to `depth_max` levels of subfolders. `enter` is called before each is read.
+/// Lists a folder down to `depth_max` levels of subfolders. `enter` is called before each folder is read.
 pub(super) fn list(
     directory: &Path,
     depth_max: usize,
@@ -75,7 +75,7 @@ pub(super) fn list(
             if metadata.is_file() {
                 listing.files.insert(name, Stamp::of(&metadata));
             } else if is_ignored(&name) || (depth == 0 && (is_output || own_name == "lost+found")) {
-                // Nobody expects results for these.
+                // Ignored names, output folders and `lost+found` get no results, so they are not reported as skipped.
             } else if !metadata.is_dir() {
                 listing.special.push(name);
             } else if depth < depth_max && !is_output {
@@ -88,7 +88,7 @@ pub(super) fn list(
     Ok(listing)
 }
 
-/// Whether the subfolders in a name exist, and none is a link.
+/// Whether all parent folders of the relative path `name` exist, and none is a symlink.
 pub(super) fn is_reachable(directory: &Path, name: &OsStr) -> io::Result<bool> {
     for folder in Path::new(name).ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()) {
         if !metadata(&directory.join(folder))?.is_some_and(|metadata| metadata.is_dir()) {
@@ -157,7 +157,7 @@ pub(super) fn open(directory: &Path, name: &OsStr) -> io::Result<Option<(File, S
     if stamp(directory, name)?.is_none() {
         return Ok(None);
     }
-    // It may have become a link or a pipe meanwhile.
+    // The file may have been replaced by a symlink or a pipe since the check.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     match OpenOptions::new().read(true).custom_flags(flags).open(directory.join(name)) {
         Ok(file) => {
@@ -187,7 +187,7 @@ pub(super) fn create_folders(directory: &Path, folder: &Path) -> io::Result<()> 
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             Err(_) => {}
         }
-        // A link would send files and results to a place where nobody looks for them.
+        // A symlink would redirect files and results out of the watched folder, where users would not find them.
         if !fs::symlink_metadata(&dir)?.is_dir() {
             return Err(io::Error::other(format!("{} is not a folder", dir.display())));
         }
@@ -198,7 +198,7 @@ pub(super) fn create_folders(directory: &Path, folder: &Path) -> io::Result<()> 
 /// Sets permissions so that the watched folder's users have access: a service's umask makes new files and folders
 /// private.
 pub(super) fn set_mode(path: &Path, mode: u32) {
-    // Some file systems have no permissions of their own.
+    // Some file systems do not support permissions.
     if let Err(error) = fs::set_permissions(path, Permissions::from_mode(mode)) {
         tracing::debug!(path = %path.display(), %error, "cannot set permissions");
     }

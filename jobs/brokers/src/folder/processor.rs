@@ -37,7 +37,7 @@ const TRACK_FOR: Duration = Duration::from_secs(3600);
 /// back looks like a close. This is shorter, so that many such files do not displace the others.
 const TRACK_CLOSED_FOR: Duration = Duration::from_secs(600);
 
-/// The most moved files that are tracked: each is polled many times a second.
+/// The maximum number of moved files that are tracked: each is polled many times a second.
 const TRACKED_MAX: usize = 256;
 
 /// One member's state for one folder.
@@ -230,7 +230,7 @@ impl Processor {
         ))
     }
 
-    /// Releases a file for which the job store has no room, and schedules a retry.
+    /// Releases a file that the job store rejected as full, and schedules a retry.
     pub(super) fn requeue(&self, source: &Source, now: Instant) {
         self.claims.release(source);
         let mut watch = lock(&self.watch);

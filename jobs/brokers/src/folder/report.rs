@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{BrokerConfig, health::Health};
 
-/// The most file names in one message.
+/// The maximum number of file names in one message.
 const NAMES_MAX: usize = 3;
 
 /// Reports a scan's findings, and clears those that no longer apply.

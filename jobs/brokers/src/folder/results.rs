@@ -25,7 +25,7 @@ const ERROR_PREFIX: &[u8; 9] = b"{\"error\":";
 /// The JSON text before the hash. The hash is the last field, so that it is found without reading a large result.
 const SHA256_KEY: &str = "\"input_sha256\":\"";
 
-/// The most files with the same name and time that are distinguished by a number.
+/// The maximum number of files with the same name and time that are distinguished by a number.
 const NAMES_MAX: u32 = 1000;
 
 /// The results in one folder, as one member writes them.
@@ -46,7 +46,7 @@ pub(super) enum Outcome {
     Written,
     /// The result was written, and the file was moved.
     Moved(MovedFile),
-    /// The file is gone, or has different content that needs a job of its own.
+    /// The file is gone, or has different content that needs a separate job.
     Superseded,
 }
 

@@ -15,10 +15,11 @@ use std::{
 
 use super::source::Stamp;
 
-/// The most jobs in the regular lane: enough to keep a cluster's sessions busy, and to share flushes of the job store.
+/// The maximum number of jobs in the regular lane: enough to keep a cluster's sessions busy, and to share flushes of
+/// the job store.
 const REGULAR_MAX: usize = 32;
 
-/// The most jobs in the express lane: a new file waits for all of them.
+/// The maximum number of jobs in the express lane: a new file waits for all of them.
 const EXPRESS_MAX: usize = 4;
 
 /// How long after `settle` a file counts as new. A backlog that arrives at once leaves the express lane after that.
@@ -207,7 +208,7 @@ impl Watch {
         stuck
     }
 
-    /// Takes the next file, if its lane has room.
+    /// Takes the next file, if its lane has a free slot.
     pub(super) fn next(&mut self, now: Instant) -> Option<Candidate> {
         self.slots.retain(|_, (_, since)| now < *since + SLOT_TIMEOUT);
         let count = |lane| self.slots.values().filter(|slot| slot.0 == lane).count();

@@ -24,14 +24,15 @@ use crate::{
     session::{LinkError, MESSAGE_BYTES_MAX, Message},
 };
 
-/// The most queued QoS 1 messages, and the Receive Maximum for an MQTT 5 broker. It is large because brokers queue few
-/// messages beyond it and drop the rest: Mosquitto queues 1,000.
+/// The maximum number of queued QoS 1 messages, and the Receive Maximum for an MQTT 5 broker. It is large because
+/// brokers queue few messages beyond it and drop the rest: Mosquitto queues 1,000.
 pub(super) const RECEIVE_MAX: u16 = 20_000;
 
-/// The most bytes of queued QoS 1 messages: 20 of the longest, which is Mosquitto's in-flight limit for MQTT 3.1.1.
+/// The maximum number of bytes of queued QoS 1 messages: 20 of the longest, which is Mosquitto's in-flight limit for
+/// MQTT 3.1.1.
 const RECEIVE_BYTES_MAX: u32 = 20 * MESSAGE_BYTES_MAX as u32;
 
-/// The most queued QoS 0 messages. At their size limit, they total 64 MiB.
+/// The maximum number of queued QoS 0 messages. At their size limit, they total 64 MiB.
 const QOS0_MAX: usize = 1000;
 
 /// How long the last acknowledgements have to be sent before a deliberate reconnect.
@@ -65,7 +66,7 @@ pub(super) struct Inbox<P> {
     qos1_bytes: Arc<Semaphore>,
     /// The capacity for QoS 0, in messages.
     qos0_slots: Arc<Semaphore>,
-    /// Cancelled when a message with QoS 1 found no room.
+    /// Cancelled when a QoS 1 message did not fit in the queue.
     overrun: CancellationToken,
     health: Arc<Health>,
     topic: String,
@@ -88,7 +89,8 @@ impl<P> Inbox<P> {
         (inbox, receiver)
     }
 
-    /// Queues a message. `is_retained`: the broker sent it for the subscription, not because it was just published.
+    /// Queues a message. `is_retained` means that the broker sent it for the subscription, not because it was just
+    /// published.
     pub(super) fn put(&self, mut message: Message<P>, guarantee: Guarantee, is_retained: bool) {
         let bytes = if let Content::Whole(body) = &message.content { Some(body.len()) } else { None };
         if is_retained {

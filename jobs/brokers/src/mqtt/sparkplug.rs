@@ -56,10 +56,10 @@ use crate::{
     session::{LinkError, Response, SessionState, now, response_of, submit_untracked},
 };
 
-/// The most results that are buffered for a host. Beyond that, the oldest are dropped.
+/// The maximum number of results that are buffered for a host. Beyond that, the oldest are dropped.
 const RESULTS_MAX: usize = 256;
 
-/// The most queued host messages, and the most host requests that are not stored yet. Both are rare.
+/// The maximum number of queued host messages, and of host requests that are not stored yet. Both are rare.
 const COMMANDS_MAX: usize = 64;
 
 /// How many recent jobs are searched for a model's last result.
@@ -180,7 +180,7 @@ struct EdgeNodeSession<'a> {
     member: &'a Member,
 }
 
-/// One connection.
+/// One connection of the edge node.
 struct Session {
     client: AsyncClient,
     messages: mpsc::Receiver<(String, Bytes)>,

@@ -23,13 +23,13 @@ use crate::{
     session::{Acknowledgement, Connection, Delivery, Link, LinkError, Message, Response},
 };
 
-/// The most responses that await the broker's PUBACK. Further ones wait in this client.
+/// The maximum number of responses that await the broker's PUBACK. Further ones wait in this client.
 const IN_FLIGHT_MAX: u16 = 128;
 
 /// The session expiry, for which the broker keeps messages for an offline member: enough for a long weekend.
 const SESSION_EXPIRY_SECONDS: u32 = 7 * 24 * 3600;
 
-/// The most bytes of a response's packet besides its body, topic and correlation data.
+/// The maximum number of bytes of a response's packet besides its body, topic and correlation data.
 const HEAD_BYTES_MAX: usize = 128;
 
 /// A connection to a broker.

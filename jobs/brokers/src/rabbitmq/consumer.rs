@@ -59,7 +59,7 @@ impl Subscription {
             let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
             channel.queue_declare(queue.as_str().into(), durable, arguments).await.map_err(link_error)?;
         }
-        // Room for every consumer that can start while an earlier one's messages are still being read.
+        // Capacity for every consumer that can start while an earlier one's messages are still being read.
         let (consumers, consumer_receiver) = mpsc::channel(PREFETCH.into());
         let subscription = Self { channel, queue, consumers, state: Arc::default() };
         subscription.consume(PREFETCH).await?;
@@ -74,8 +74,8 @@ impl Subscription {
         self.channel.basic_cancel(tag, BasicCancelOptions::default()).await.map_err(link_error)
     }
 
-    /// Resumes with a prefetch of 1: the store may have room for only one message, and each requeue counts towards the
-    /// delivery limit of a queue that somebody else declared.
+    /// Resumes with a prefetch of 1: the store may have capacity for only one message, and each requeue counts towards
+    /// the delivery limit of a queue that somebody else declared.
     pub(super) async fn resume(&self) -> Result<(), LinkError> {
         lock(&self.state).singles = PREFETCH;
         self.consume(1).await

@@ -20,7 +20,7 @@ use crate::{
     session::{LinkError, Message},
 };
 
-/// The most entries of one read: a batch that is worth one disk flush.
+/// The maximum number of entries of one read: a batch that is worth one disk flush.
 const PREFETCH: usize = 16;
 
 /// How long a read blocks on the server if there are no new requests.
@@ -35,10 +35,10 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The idle time after which another member may claim a pending entry.
 const CLAIM_IDLE_MIN: Duration = Duration::from_secs(60);
 
-/// The most pending entries that one renewal covers. A member has fewer than 100.
+/// The maximum number of pending entries that one renewal covers. A member has fewer than 100.
 const PENDING_MAX: usize = 1000;
 
-/// The most ids in one `XACK`.
+/// The maximum number of ids in one `XACK`.
 pub(super) const ACK_BATCH_MAX: usize = 100;
 
 /// One entry of a stream.
@@ -184,8 +184,8 @@ impl Group {
         link_error("the acknowledgement channel is closed")
     }
 
-    /// Periodically renews this member's pending entries, which may wait long for room in the job store, and trims the
-    /// stream.
+    /// Periodically renews this member's pending entries, which may wait long for capacity in the job store, and trims
+    /// the stream.
     pub(super) async fn maintain(self: Arc<Self>, mut client: Client) -> LinkError {
         loop {
             sleep(RENEW_INTERVAL).await;

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::request::Content;
 
-/// The most messages that are stored concurrently. They share a disk flush.
+/// The maximum number of messages that are stored concurrently. They share a disk flush.
 const STORING_MAX: usize = 32;
 
 /// The total size of those messages at which no further one is read.
@@ -40,7 +40,7 @@ pub(super) async fn run<L: Link>(
     // Brokers require acknowledgements in message order.
     let mut storing = FuturesOrdered::new();
     let mut bytes = 0;
-    // While paused: the bytes of the first message that found no room.
+    // While paused: the bytes of the first message that did not fit in the store.
     let mut room_needed: Option<usize> = None;
     let mut room_checks = interval(STORE_RETRY_DELAY);
     room_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -26,16 +26,16 @@ use super::{
 };
 use crate::Kind;
 
-/// The most responses that are normally in flight. Each is held in memory, and may have the maximum size.
+/// The maximum number of responses that are normally in flight. Each is held in memory, and may have the maximum size.
 const SENDING_MAX: usize = 16;
 
-/// The most responses in flight while they are stalled, for example at a receiver that confirms nothing.
+/// The maximum number of responses in flight while they are stalled, for example at a receiver that confirms nothing.
 const STALLED_MAX: usize = 128;
 
 /// The total size of stalled responses at which no further one is started, and the limit for all unstored responses.
 const BYTES_MAX: usize = 64 << 20;
 
-/// The most unstored responses that may be queued.
+/// The maximum number of unstored responses that may be queued.
 const UNSTORED_MAX: usize = 1024;
 
 /// The delay before resending a response whose connection was lost. A response that is still in flight is never resent.
@@ -44,8 +44,8 @@ const RESEND_DELAY: Duration = Duration::from_secs(1);
 /// The delay before retrying a response that had no receiver, or an unstored one that could not be sent.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The most attempts for a response without a receiver: a minute's worth, for clients to reconnect to a restarted
-/// broker.
+/// The maximum number of attempts for a response without a receiver: a minute's worth, for clients to reconnect to a
+/// restarted broker.
 const ATTEMPTS_MAX: u32 = 12;
 
 /// The delay before retrying a response that could not be sent although others can.

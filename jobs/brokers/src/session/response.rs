@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{Delivery, Link, LinkError, Response, SessionState};
 use crate::{Kind, field, health::Incident};
 
-/// The most characters of an address that the status shows: senders choose addresses, of any length.
+/// The maximum number of characters of an address that the status shows: senders choose addresses, of any length.
 const ADDRESS_CHARS_MAX: usize = 200;
 
 /// The status key of the problem that the latest response could not be sent.

@@ -23,10 +23,10 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the version is polled meanwhile.
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The status key of the problem that the store accepts no jobs.
+/// The status key under which a store that rejects jobs is reported.
 const STORE_PROBLEM: &str = "store";
 
-/// What happens to a message for which the store has no room.
+/// The policy for a message that arrives while the store is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WhenFull {
     Wait,

@@ -46,7 +46,7 @@ impl Table for Recipe {
     }
 }
 
-/// Reads a table from numbers to models or tables.
+/// The codec of `recipes`: a table that maps each recipe number to a model's name or to a recipe table.
 pub(super) struct Recipes;
 
 impl Recipes {

@@ -6,14 +6,15 @@ use lineside_wire::SettingsRevision;
 
 use crate::{REPLACES_ALL, merge::entries, revisions::bytes};
 
-/// The most recent revisions that are retained whatever they set, and the limit on their total text.
+/// The maximum number of recent revisions that are retained whatever they set, and the limit on their total text.
 const RECENT_MAX: usize = 128;
 const RECENT_BYTES_MAX: usize = 640 << 10;
 
-/// The most changes of one station that are retained beyond the recent revisions.
+/// The maximum number of changes of one station that are retained beyond the recent revisions.
 const CHANGES_MAX: usize = 256;
 
-/// The most bytes for all stations. Beyond it, the stations with the longest histories lose their oldest changes first.
+/// The maximum number of bytes for all stations. Beyond it, the stations with the longest histories lose their oldest
+/// changes first.
 const CHANGES_BYTES_MAX: usize = 8 << 20;
 
 /// Drops the revisions that are not retained. `superseded` is in the order in which they were superseded.

@@ -1,4 +1,4 @@
-//! Canary outcomes: the part of the desired state that keeps a failed content out of service. Pure.
+//! Canary outcomes: the part of the desired state that keeps a version's failed content out of service. Pure.
 //!
 //! Nodes decide a canary's outcome, but report it only until a newer version takes over. The desired state retains it.
 
@@ -10,8 +10,8 @@ use lineside_wire::{
 
 use super::{DESIRED_MODELS_MAX, DesiredState};
 
-/// The most outcomes per model; the highest versions are kept. An older failed version stays out of service through its
-/// entry.
+/// The maximum number of outcomes per model; the highest versions are kept. An older failed version stays out of
+/// service through its entry.
 const OUTCOMES_MAX: usize = 16;
 
 /// The maximum lengths of a reason and of a content hash, in characters.

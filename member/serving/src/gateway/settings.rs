@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use lineside_gateway::GatewayConfig;
 use lineside_member_config::Config;
 
-/// The most shards of a standalone gateway by default. A LAN cannot keep more cores busy.
+/// The maximum number of shards of a standalone gateway by default. A LAN cannot keep more cores busy.
 const SHARDS_MAX: usize = 16;
 
 /// Returns the gateway's effective settings. With `with_models`, it leaves cores and memory to this process's models.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// The file's name in the state directory.
 const FILE: &str = "quality.json";
 
-/// Many times the file's size with the most models and stations.
+/// The file's size limit: many times its size at the maximum number of models and stations.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The interval between writes while parts arrive. Baselines change slowly, and a new warning is written at once.

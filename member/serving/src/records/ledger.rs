@@ -10,8 +10,8 @@ use lineside_diagnosis::subject;
 use lineside_wire::{Diagnostic, MemberRow, NodeId, Severity, Standing};
 use serde::{Deserialize, Serialize};
 
-/// The most entries: four times the members of a cluster. Beyond it, closed entries are evicted first, and then the
-/// oldest.
+/// The maximum number of entries: four times the members of a cluster. Beyond it, closed entries are evicted first, and
+/// then the oldest.
 const ENTRIES_MAX: usize = 1024;
 
 /// The longest name in an entry.

@@ -9,7 +9,7 @@ use lineside_wire::NodeId;
 
 const FILE: &str = "owners.json";
 
-/// The most owners of a store. Each new identity adds one, and the oldest are dropped.
+/// The maximum number of owners of a store. Each new identity adds one, and the oldest are dropped.
 const OWNERS_MAX: usize = 16;
 
 /// The largest file that is read. It fits [`OWNERS_MAX`] ids.

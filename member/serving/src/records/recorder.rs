@@ -36,7 +36,7 @@ pub struct Recorder {
     member: Member,
     node: NodeId,
     pub(super) audit_log: AuditLog,
-    /// The ids that have owned the store. Set once it is open.
+    /// The node ids that have owned the store. Set once the store is open.
     owners: OnceLock<Vec<NodeId>>,
     config: watch::Receiver<Arc<Config>>,
     /// The settings in effect. New ones apply only after the attempt to open the store for them.
@@ -80,7 +80,7 @@ impl Recorder {
         Arc::new(recorder)
     }
 
-    /// Makes images leave this percentage of the disk free, as jobs do.
+    /// Sets the percentage of the disk that stored images must leave free, as for jobs.
     pub fn set_reserve_percent(&self, percent: u64) {
         self.reserve_percent.store(percent, Ordering::Relaxed);
         self.update_settings();
@@ -162,7 +162,7 @@ impl Recorder {
         }
     }
 
-    /// Opens the store if it is needed. Blocks.
+    /// Opens the store if it is needed. Does blocking I/O.
     fn open(&self) {
         if !self.needs_opening() {
             return;

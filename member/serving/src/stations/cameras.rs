@@ -33,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long without a test, a draft is considered to have stopped watching its camera.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most cameras that are open for tests. Each has a thread, and possibly a decoder.
+/// The maximum number of cameras that are open for tests. Each has a thread, and possibly a decoder.
 const PREVIEWS_MAX: usize = 4;
 
 /// The timeout of camera discovery.

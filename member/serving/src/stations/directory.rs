@@ -44,7 +44,7 @@ pub struct Directory {
     store: Mutex<Store>,
     pub(super) files: FileWorker,
     pub(super) gateway: OnceLock<GatewayRpc>,
-    /// The most Modbus servers that another machine could serve at the virtual IP.
+    /// The maximum number of Modbus servers that another machine could serve at the virtual IP.
     pub(super) best_other_rank: AtomicUsize,
     pub(super) count_images: OnceLock<CountImages>,
     /// The stations that run here, by name. The driver keeps the map up to date.

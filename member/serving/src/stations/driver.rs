@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// them. A push takes less time.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most checks for which a member that has just started waits for the pushes that it missed.
+/// The maximum number of checks for which a member that has just started waits for the pushes that it missed.
 const CATCH_UP_CHECKS_MAX: u32 = 10;
 
 pub struct Driver {

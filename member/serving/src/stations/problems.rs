@@ -169,7 +169,7 @@ fn framing(model: &ModelInfo) -> Option<Framing> {
     model.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.framing)
 }
 
-/// Returns a model's words for pass and fail, or `None` if the model list had no room for such details.
+/// Returns a model's labels for pass and fail, or `None` if the model list was truncated and omits such details.
 fn verdicts(model: &ModelInfo) -> Option<&[String]> {
     let task = model.engine.as_ref()?.tasks.iter().find(|task| task.section == TaskInfo::PREDICT)?;
     Some(&task.output.as_ref()?.verdicts)

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 /// A station as `stations.list` shows it.
 pub(super) type Row = Map<String, Value>;
 
-/// Keeps one row of each pair: that of the member that is active, or was active last.
+/// Keeps one row of each pair: the row of the member that is active, or was active last.
 pub(super) fn merge_pairs(rows: &mut Vec<Row>) {
     let rank =
         |row: &Row| (row.get("active").and_then(Value::as_bool), row.get("term").and_then(Value::as_u64));

@@ -14,7 +14,7 @@ const PENALTY_MAX: f32 = 2.0;
 /// Largest bias of either sign, as at OpenAI. Its negative bans the token.
 const BIAS_MAX: f32 = 100.0;
 
-/// Most tokens with a bias: each is visited for every generated token.
+/// The maximum number of tokens with a bias: each is visited for every generated token.
 const BIASES_MAX: usize = 16_384;
 
 /// The sampling options that travel in a prompt's document.

@@ -72,7 +72,8 @@ impl Schedule {
         Some(Growth { id, displaced: displaced(cache, request.reserved), resize, swap: None })
     }
 
-    /// Returns the requests that have begun their completion and now wait for room, or prefill it again.
+    /// Returns the requests that have begun their completion and now wait for space in the KV cache, or prefill it
+    /// again.
     pub(crate) fn paused(&self) -> impl Iterator<Item = u64> {
         let waiting = self.waiting.iter().filter_map(|waiting| waiting.paused);
         let prefilling = self.slots[self.decoding..].iter().filter_map(|slot| slot.request);

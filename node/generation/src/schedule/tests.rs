@@ -36,7 +36,7 @@ fn chunks_are_large_when_alone_and_small_while_others_decode() {
     schedule.offer(slot_request(1, &[7; 200], 10)).unwrap();
     assert_eq!([prefill(&mut schedule), prefill(&mut schedule)], [Some((1, 0, 128)), Some((1, 128, 72))]);
     schedule.offer(slot_request(2, &[8; 100], 10)).unwrap();
-    // 150 ms have room for 30 tokens of 5 ms.
+    // 30 tokens of 5 ms fit in 150 ms.
     let chunks: Vec<_> = std::iter::from_fn(|| prefill(&mut schedule)).map(|(_, _, count)| count).collect();
     assert!(chunks.len() > 2 && chunks.iter().all(|count| *count <= 32), "{chunks:?}");
     assert_eq!((chunks.iter().sum::<usize>(), decoding(&schedule)), (100, vec![1, 2]));

@@ -1,4 +1,4 @@
-//! Generations beside the inspection of a part.
+//! Generations that run concurrently with the inspection of a part.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use serde_json::value::RawValue;
 
 use super::{OfferedTool, ToolCallParser, ToolSyntax};
 
-/// What the bytes from 128 on stand for, so that random input comes close to calls.
+/// The strings that the bytes from 128 on map to, so that random input comes close to calls.
 const PIECES: [&str; 17] = [
     "<tool_call>",
     "</tool_call>",

@@ -1,4 +1,4 @@
-//! What a JSON schema says about one value, with its references and combinators resolved.
+//! The constraints of a JSON schema on one value, with its references and combinators resolved.
 
 use std::{cell::Cell, slice};
 

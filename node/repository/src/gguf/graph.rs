@@ -84,7 +84,7 @@ struct Planner<'a> {
     graph: OnnxGraph,
     used: BTreeSet<String>,
     pieces: Vec<Piece>,
-    /// The rotary embeddings that have tables so far.
+    /// The rotary embeddings whose cosine and sine tables have been added.
     ropes: Vec<Rope>,
     /// The offset of the next constant in the weights file.
     end: u64,
@@ -200,7 +200,7 @@ impl Planner<'_> {
         let tensor = self.take_tensor(EMBEDDING, self.model.width, tensor.rows)?;
         let storage = match Storage::of(&tensor) {
             Storage::Floats => Storage::Floats,
-            // `Gather` takes whole bytes.
+            // `Gather` cannot address less than a byte, so use 8-bit weights.
             Storage::Blocks { .. } => Storage::Blocks { bits: 8, has_biases: false },
         };
         Ok(self.matrix(EMBEDDING.to_owned(), tensor.columns, vec![tensor], storage))
@@ -213,7 +213,7 @@ impl Planner<'_> {
             return self.graph.node("Gather", &[EMBEDDING, "input_ids"], &rows);
         };
         let Matrix { columns, rows: vocabulary, .. } = *embedding;
-        // The same scales as those of the head, in another shape.
+        // Shares the output head's scales, in another shape.
         self.graph.external("row_scales", FLOAT, &[vocabulary, columns / BLOCK, 1], WEIGHTS, scales);
         self.graph.integers("middle", INT64, &[], &[128]);
         self.graph.integers("row_shape", INT64, &[3], &[0, 0, columns.cast_signed()]);

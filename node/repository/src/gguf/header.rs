@@ -22,11 +22,12 @@ const HEADER_BYTES_MAX: u64 = 128 << 20;
 /// The longest key, tensor name or identifier. Messages quote them. llama.cpp allows 64 bytes for tensor names.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The most keys, and the most values in all arrays together: five times what a vocabulary of 262,000 tokens needs.
+/// The maximum number of keys, and of values in all arrays together: five times what a vocabulary of 262,000 tokens
+/// needs.
 const KEYS_MAX: u64 = 1 << 16;
 const ARRAY_VALUES_MAX: u64 = 1 << 22;
 
-/// The most tensors. The largest models have a few thousand.
+/// The maximum number of tensors. The largest models have a few thousand.
 const TENSORS_MAX: u64 = 1 << 16;
 
 /// The default alignment of the weights within the file.

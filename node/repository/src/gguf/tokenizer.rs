@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{GgufError, header::Metadata};
 
-/// The most BPE merges. Gemma's vocabulary of 262,000 tokens has about 600,000.
+/// The maximum number of BPE merges. Gemma's vocabulary of 262,000 tokens has about 600,000.
 const MERGES_MAX: usize = 1 << 21;
 
 /// SentencePiece's marker for a space.

@@ -1,6 +1,7 @@
 //! The elements of an attribute or a tensor, kept while they are few enough to be a classifier's classes.
 
-/// The most classes that are kept. Tabular classifiers have tens, and every row of a response names all of them.
+/// The maximum number of classes that are kept. Tabular classifiers have tens, and every row of a response names all of
+/// them.
 pub(crate) const CLASSES_MAX: usize = 10_000;
 
 /// The longest class name that is kept: twice the longest label of ImageNet.

@@ -31,7 +31,7 @@ pub struct Scan {
     pub refused: Vec<RejectedEntry>,
     /// The identity of the directory that was read.
     pub place: Place,
-    /// Replicas from other members, each in a repository of its own.
+    /// Replicas from other members, each in a separate repository.
     pub(crate) copies: BTreeMap<VersionId, Scan>,
     /// Whether the repository itself holds no model, not counting replicas.
     pub is_empty: bool,

@@ -10,9 +10,9 @@ use crate::{foreign::Foreign, listing};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
 pub struct RejectedEntry {
-    /// Its path within the repository.
+    /// The entry's path within the repository.
     pub path: PathBuf,
-    /// What is wrong and what to do.
+    /// The reason for the rejection, and the remedy.
     pub reason: String,
 }
 

@@ -11,11 +11,11 @@ use super::{
 };
 use crate::graph::{Graph, name_hash, quoted_name};
 
-/// The most nodes of a model, including functions and subgraphs. The largest language models have tens of thousands.
-/// ONNX Runtime needs about 1 KiB for each, and its graph optimisation takes superlinear time.
+/// The maximum number of nodes of a model, including functions and subgraphs. The largest language models have tens of
+/// thousands. ONNX Runtime needs about 1 KiB for each, and its graph optimisation takes superlinear time.
 pub(super) const NODES_MAX: u64 = 1_000_000;
 
-/// The most distinct operators from custom domains.
+/// The maximum number of distinct operators from custom domains.
 const FOREIGN_MAX: usize = 1024;
 
 /// The longest path that an `EPContext` may name, which is Linux's limit.
@@ -150,7 +150,7 @@ impl FileContents {
                 let width = node.value.as_ref().map_or(4, |value| value.bits().div_ceil(8).max(1));
                 derived("ConstantOfShape", width, Size::Shape(input(0)));
             }
-            // Their input's elements have at least one byte each.
+            // The input's elements have at least one byte each.
             "Expand" => derived("Expand", 1, Size::Shape(input(1))),
             "Tile" => derived("Tile", 1, Size::Shape(input(1))),
             "Range" => derived("Range", 8, Size::Range([input(0), input(1), input(2)])),

@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 use super::ScanError;
 use crate::{digest::Sha256, graph::quoted_name};
 
-/// The most external files of a model. Some exporters write one for each tensor.
+/// The maximum number of external files of a model. Some exporters write one for each tensor.
 pub(super) const FILES_MAX: usize = 16_384;
 
 /// The limit on their total size, which exceeds the memory of any machine at a production line.

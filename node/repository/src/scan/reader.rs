@@ -1,7 +1,7 @@
 //! A streaming reader for protobuf's wire format.
 //!
-//! It holds one chunk at a time, however large the file is, and hashes each chunk as it is read. A field that overruns
-//! its parent, an unterminated varint and excessive nesting are errors before anything is allocated for them.
+//! The reader holds one chunk at a time, however large the file is, and hashes each chunk as it is read. A field that
+//! overruns its parent, an unterminated varint and excessive nesting are errors before anything is allocated for them.
 
 use std::io::{self, Read};
 

@@ -15,7 +15,7 @@ pub(super) const DERIVED_BYTES_MAX: u64 = MODEL_BYTES_MAX;
 /// The deepest nesting of function calls.
 const CALLS_DEPTH_MAX: u32 = 64;
 
-/// The most domains that a message names.
+/// The maximum number of domains that a message names.
 const NAMED_DOMAINS_MAX: usize = 3;
 
 /// Checks every rule that does not concern external files.

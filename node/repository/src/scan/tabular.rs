@@ -9,16 +9,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use super::contents::Node;
 use crate::graph::{NODE_INPUTS_MAX, labels::Labels, name_hash};
 
-/// The most edges that are followed, about 10 MB. An isolation forest, the largest such graph, has a tenth of that.
+/// The maximum number of edges that are followed, about 10 MB. An isolation forest, the largest such graph, has a tenth
+/// of that.
 const EDGES_MAX: usize = 200_000;
 
-/// The most graph inputs that are kept: four times what a signature may have.
+/// The maximum number of graph inputs that are kept: four times what a signature may have.
 const GRAPH_INPUTS_MAX: usize = 1024;
 
 /// The limit on the total size of all candidate class lists.
 const CANDIDATES_BYTES_MAX: usize = 8 << 20;
 
-/// The most operators between the class list and the label output. Converters put up to five there.
+/// The maximum number of operators between the class list and the label output. Converters put up to five there.
 const LABEL_STEPS_MAX: usize = 16;
 
 /// The producer names of the converters.

@@ -80,7 +80,7 @@ impl Tensor {
                 self.raw = reader.length(span);
                 self.raw_head = reader.head(span, CLASSES_MAX * 8)?;
             }
-            // Each string is a field of its own.
+            // Each string is a separate field.
             (6, Value::Span(span)) => {
                 self.values += 1;
                 self.value_bytes += reader.length(span);

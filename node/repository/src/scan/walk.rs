@@ -16,20 +16,20 @@ use crate::graph::{
     name_hash,
 };
 
-/// The most tensors in a file, including those in attributes. A node has a few at most.
+/// The maximum number of tensors in a file, including those in attributes. A node has a few at most.
 const TENSORS_MAX: u64 = 1_000_000;
 
-/// The most functions that a file may define.
+/// The maximum number of functions that a file may define.
 const FUNCTIONS_MAX: usize = 16_384;
 
-/// The most opsets that a file may import. ONNX and Microsoft together have fewer than twenty.
+/// The maximum number of opsets that a file may import. ONNX and Microsoft together have fewer than twenty.
 const OPSETS_MAX: usize = 1024;
 
 /// The length to which the producer name is truncated, in characters, because it is shown in lists.
 const PRODUCER_CHARS_MAX: usize = 80;
 
-/// The most metadata entries that are kept, and their total size. The names of 20,000 labels take half of that. Further
-/// entries are skipped, because inference does not need them.
+/// The maximum number of metadata entries that are kept, and their total size. The names of 20,000 labels take half of
+/// that. Further entries are skipped, because inference does not need them.
 const METADATA_MAX: usize = 64;
 const METADATA_BYTES_MAX: usize = 1 << 20;
 

@@ -14,13 +14,14 @@ use super::{
 };
 use crate::{Signature, layout::VERSIONS_MAX};
 
-/// The most instances. Each is a thread and a session, and the largest machines at a line have half as many cores.
+/// The maximum number of instances. Each is a thread and a session, and the largest machines at a line have half as
+/// many cores.
 pub(crate) const INSTANCES_MAX: u32 = 256;
 
-/// The most concurrent generations. More than eight add little throughput.
+/// The maximum number of concurrent generations. More than eight add little throughput.
 const TEXTS_MAX: u32 = 64;
 
-/// The most threads of an instance, for the same reason as [`INSTANCES_MAX`].
+/// The maximum number of threads of an instance, for the same reason as [`INSTANCES_MAX`].
 pub(crate) const THREADS_MAX: u32 = 256;
 
 /// The largest batch, in rows. Measurements stop at 16, and a GPU benefits up to a few hundred.
@@ -29,22 +30,22 @@ pub(crate) const BATCH_MAX: u32 = 1024;
 /// The longest batching delay. A longer wait would call for a different kind of system.
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// The most priority levels. Each has its own queue, which is checked for every run.
+/// The maximum number of priority levels. Each has its own queue, which is checked for every run.
 pub(crate) const PRIORITY_LEVELS_MAX: u8 = 16;
 
-/// The most warm-up runs per session.
+/// The maximum number of warm-up runs per session.
 pub(crate) const WARMUP_RUNS_MAX: u32 = 1000;
 
-/// The most elements of a synthetic input: 64 MiB of FP32, four times the largest image that models take.
+/// The maximum number of elements of a synthetic input: 64 MiB of FP32, four times the largest image that models take.
 pub const ELEMENTS_MAX: u64 = 1 << 24;
 
 /// The largest response cache. 1 TiB exceeds the memory of any node.
 pub(crate) const CACHE_BYTES_MAX: u64 = 1 << 40;
 
-/// The most concurrent sequences. Each holds its state in memory.
+/// The maximum number of concurrent sequences. Each holds its state in memory.
 pub(crate) const SEQUENCES_MAX: u32 = 1 << 20;
 
-/// The most states of a sequence: as many as a call can have tensors.
+/// The maximum number of states of a sequence: as many as a call can have tensors.
 pub(crate) const STATES_MAX: usize = 256;
 
 impl Settings {

@@ -35,7 +35,7 @@ const TRITON_FILE: &str = "config.pbtxt";
 /// The largest settings file: ten times what a model with every key and a thousand labels needs.
 const SETTINGS_BYTES_MAX: u64 = 64 << 10;
 
-/// The most warnings about one file, because they are sent with the model's state.
+/// The maximum number of warnings about one file, because they are sent with the model's state.
 const WARNINGS_MAX: usize = 32;
 
 /// The longest word for which a spelling suggestion is computed.
@@ -72,7 +72,7 @@ fn beside_directory(directory: &Path) -> PathBuf {
 /// The source of a settings file, kept for error messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Source {
-    /// Its path within the repository.
+    /// The file's path within the repository.
     name: String,
     text: String,
     /// Whether the file exists.
@@ -248,7 +248,7 @@ impl Source {
             let line = line.trim();
             if let Some(head) = line.strip_prefix('[').and_then(|rest| rest.split(']').next()) {
                 current = head.trim_start_matches('[').trim();
-                // A key may have a section of its own, or several.
+                // A key may have a separate section, or several.
                 if current.strip_prefix(whole).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')) {
                     return Some(at + 1);
                 }

@@ -12,7 +12,7 @@ use super::{SettingError, Settings, Span};
 /// The default duration of a step: long enough for a few hundred parts, and short enough for a person to watch.
 const STEP_TIME: Duration = Duration::from_secs(5 * 60);
 
-/// The most steps, which is enough for increments of 10%.
+/// The maximum number of steps, which is enough for increments of 10%.
 const STEPS_MAX: usize = 16;
 
 /// The steps, in their order. Without any, a new version takes over at once.
@@ -31,7 +31,7 @@ pub struct RolloutStep {
 /// The traffic that a new version gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RolloutShare {
-    /// Mirrored copies of the calls that the old version answers.
+    /// Mirrored copies of the calls that the old version serves.
     Shadow,
     /// This percentage of the calls.
     Percent(u8),
@@ -42,7 +42,7 @@ pub enum RolloutShare {
 pub struct NokDifference(f64);
 
 impl NokDifference {
-    /// Its key in a settings file.
+    /// The key in a settings file.
     pub const KEY: &str = "rollout_nok_difference";
 
     /// Returns the difference as a fraction from 0 to 1.

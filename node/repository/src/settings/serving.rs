@@ -134,7 +134,7 @@ impl Default for Versions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Instances {
-    /// Sessions, each on a thread of its own. Default: the node's `sessions`, one per core.
+    /// Sessions, each on a separate thread. Default: the node's `sessions`, one per core.
     pub count: Option<u32>,
     /// Intra-op threads of each session. Default: one, and all cores while the node is otherwise idle.
     pub threads: Option<u32>,
@@ -160,8 +160,8 @@ impl Instances {
 pub struct Batching {
     /// `"auto"` batches if a measurement at load shows a gain. `"on"` and `"off"` override that.
     pub mode: BatchingMode,
-    /// The most rows per batch. Default: with `auto`, the smallest size measured to reach 90% of the best throughput,
-    /// and with `on`, 16.
+    /// The maximum number of rows per batch. Default: with `auto`, the smallest size measured to reach 90% of the best
+    /// throughput, and with `on`, 16.
     pub max_size: Option<u32>,
     /// How long a request may wait for others while a session is idle.
     pub max_delay: Span,
@@ -196,7 +196,8 @@ pub enum BatchingMode {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct QueueSettings {
-    /// The most queued requests of this model. Default: the node's `queue_max`, which bounds those of all models.
+    /// The maximum number of queued requests of this model. Default: the node's `queue_max`, which bounds those of all
+    /// models.
     pub max: Option<u32>,
     /// The number of priority levels, with 1 as the highest. 0 disables priorities.
     pub priority_levels: u8,
@@ -254,7 +255,7 @@ pub enum Precision {
 }
 
 impl Precision {
-    /// Its name in the settings.
+    /// Returns the name that the settings use.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Fp32 => "fp32",
@@ -298,7 +299,7 @@ pub enum Optimization {
 pub struct ModelLimits {
     /// The largest shape of each input, by name. Default: the model's own shape, with dynamic dimensions unlimited.
     pub max_shape: BTreeMap<String, Vec<u64>>,
-    /// The most elements of all inputs together. Default: as many as the frame's payload limit allows.
+    /// The maximum number of elements of all inputs together. Default: as many as the frame's payload limit allows.
     pub elements_max: Option<u64>,
     /// Operator domains beyond ONNX's own and Microsoft's that the model may use.
     pub domains: Vec<String>,
@@ -312,7 +313,7 @@ pub struct Sequence {
     pub states: Vec<State>,
     /// The idle time after which a sequence is dropped.
     pub idle_timeout: Span,
-    /// The most concurrent sequences. Each holds its state in memory. Further ones are rejected as busy.
+    /// The maximum number of concurrent sequences. Each holds its state in memory. Further ones are rejected as busy.
     pub max: u32,
 }
 
@@ -330,7 +331,8 @@ pub struct State {
     pub input: String,
     /// The output that returns the next state.
     pub output: String,
-    /// Its shape at the start of a sequence, filled with zeros. Default: the input's, with 1 for dimensions that vary.
+    /// The state's shape at the start of a sequence, filled with zeros. Default: the input's, with 1 for dimensions
+    /// that vary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shape: Option<Vec<u64>>,
 }
@@ -349,9 +351,9 @@ pub struct Cache {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Generate {
-    /// The most concurrent generations.
+    /// The maximum number of concurrent generations.
     pub texts_max: u32,
-    /// The most tokens of a prompt and its response together. Default: the model's context length.
+    /// The maximum number of tokens of a prompt and its response together. Default: the model's context length.
     pub tokens_max: Option<u32>,
     /// The KV cache size for all generations together.
     pub cache_bytes_max: u64,
@@ -367,7 +369,7 @@ pub struct Generate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReasoningFormat {
-    /// In a field of its own, where the protocol has one.
+    /// In a separate field, where the protocol has one.
     Separate,
     /// In the text, as the model wrote it.
     Inline,

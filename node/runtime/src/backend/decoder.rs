@@ -56,7 +56,7 @@ pub trait Decoder: Send {
     /// Processes one token in each of the first `next.len()` slots, and returns the logits of each.
     ///
     /// # Errors
-    /// As for [`prefill`](Self::prefill), in all of these slots.
+    /// Same as [`prefill`](Self::prefill), in all of these slots.
     fn step(&mut self, next: &[DecodeInput]) -> Result<Logits, RunError>;
 
     /// Swaps two slots, the longer of which holds `tokens` tokens.
@@ -100,7 +100,7 @@ pub struct DecoderSpec {
     pub head_size: Option<NonZeroU16>,
     /// The number of concurrent sequences.
     pub slots: usize,
-    /// The most tokens in a slot.
+    /// The maximum number of tokens in a slot.
     pub context: usize,
     /// The KV cache's size limit, in bytes. The context is shortened if one slot would exceed it.
     pub cache_bytes_max: usize,

@@ -30,7 +30,7 @@ use super::{
     trim::remove_extra_inputs,
 };
 
-/// The most cached models, which is as many model versions as a node has. The oldest are evicted.
+/// The maximum number of cached models, which is as many model versions as a node has. The oldest are evicted.
 const ENTRIES_MAX: usize = 64;
 
 /// The hexadecimal digits of the content hash in an entry's name: 128 bits. The hash detects corruption but not

@@ -19,11 +19,11 @@ use ort::{
 use super::STACK_BYTES;
 use crate::threads::yield_to_the_network;
 
-/// The most models in a process that get a spinning pool: a detector, a classifier and one more.
+/// The maximum number of models in a process that get a spinning pool: a detector, a classifier and one more.
 pub const OWN_POOLS_MAX: usize = 3;
 
-/// The most spinning pools per model. A new version loads while the old one still serves, and must not be slower
-/// because of that.
+/// The maximum number of spinning pools per model. A new version loads while the old one still serves, and must not be
+/// slower because of that.
 const POOLS_PER_MODEL_MAX: usize = 2;
 
 /// The model that owns each spinning pool.

@@ -280,7 +280,7 @@ mod tests {
         for wheel in [&cpu, &cuda] {
             assert_eq!(wheel.files.last().unwrap().name, "libonnxruntime.so.1.32.0");
         }
-        // Its largest library has 282 MB.
+        // The wheel's largest library has 282 MB.
         assert!(cuda.room > cuda.bytes + 317_000_000);
         assert_eq!(openvino.files.last().unwrap().name, "libonnxruntime.so.1.24.1");
         assert!(openvino.room > openvino.bytes + 159_000_000);

@@ -20,7 +20,7 @@ use super::{LINE_BYTES_MAX, ValidationResult, ValidationTarget, relevant_setting
 /// The directory of the results, in the node's cache.
 pub(crate) const DIRECTORY: &str = "trials";
 
-/// The most cached results: four times as many versions as a node serves. The oldest are evicted.
+/// The maximum number of cached results: four times as many versions as a node serves. The oldest are evicted.
 const RESULTS_MAX: usize = 256;
 
 /// Returns the path of a model's result, which is named after everything that the result depends on. `None` if the
@@ -45,7 +45,7 @@ pub(super) fn read(path: &Path) -> Option<ValidationResult> {
 /// Ensures that a full disk is logged once, not for each model.
 static WARN_ONCE: Once = Once::new();
 
-/// Caches a result. A failed write only costs the next start a validation run, so it is no reason not to serve.
+/// Caches a result. A failed write only costs the next start a validation run, so it does not prevent serving.
 pub(super) fn write(path: &Path, result: &ValidationResult) {
     let outcome =
         write_whole(path, result).and_then(|()| evict_oldest(path.parent().unwrap_or(Path::new("."))));

@@ -1,5 +1,5 @@
-//! The load: requests at a steady rate through every gateway and protocol. Each has inputs of its own, and its response
-//! is checked.
+//! The load: requests at a steady rate through every gateway and protocol. Each has unique inputs, and its response is
+//! checked.
 //!
 //! A caller knows both gateways. After a broken connection or a retryable error, it retries at the other one until its
 //! deadline, as the documentation advises; the client library does so by itself. Callers wait longer than the cluster
@@ -58,9 +58,9 @@ const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis
 
 /// How often due requests are sent.
 const TICK: Duration = Duration::from_millis(5);
-/// The most requests in flight: below a gateway's limit, so that the load alone causes no rejections.
+/// The maximum number of requests in flight: below a gateway's limit, so that the load alone causes no rejections.
 const IN_FLIGHT_MAX: usize = 512;
-/// The most requests that are sent in one tick, after this process itself has stalled.
+/// The maximum number of requests that are sent in one tick, after this process itself has stalled.
 const CATCH_UP_MAX: f64 = 64.0;
 /// The factor by which a burst multiplies the rate.
 const BURST_FACTOR: f64 = 3.0;
@@ -68,7 +68,7 @@ const BURST_FACTOR: f64 = 3.0;
 const BURST_COOLDOWN: Duration = Duration::from_secs(2);
 /// The number of callers that each run a sequence.
 const SEQUENCE_CALLERS: usize = 6;
-/// The most idle keep-alive connections for each gateway.
+/// The maximum number of idle keep-alive connections for each gateway.
 const IDLE_MAX: usize = 64;
 
 /// The model whose process crashes on certain inputs.
@@ -232,8 +232,8 @@ impl Shared {
         self.bursting.load(Relaxed) || ended.is_some_and(|ended| Instant::now() < ended + BURST_COOLDOWN)
     }
 
-    /// Requests a division that overflows. It is a sequence of its own, so that it is not retried on another node if
-    /// its node crashes.
+    /// Requests a division that overflows. It is a separate sequence, so that it is not retried on another node if its
+    /// node crashes.
     pub(super) async fn send_crash_input(&self) -> anyhow::Result<ModelReply> {
         let input = |name, value| Input { name, values: Values::Int64(vec![value]) };
         let inference = Inference {

@@ -23,7 +23,7 @@ const LENGTH: u32 = 100;
 /// The delay before an in-doubt request is looked up, by which time it has arrived or never will. It is longer than the
 /// longest pause of a process, and shorter than the time after which a node forgets a sequence.
 const LOOK_UP_AFTER: Duration = Duration::from_secs(15);
-/// The most in-doubt requests that are remembered.
+/// The maximum number of in-doubt requests that are remembered.
 const IN_DOUBT_MAX: usize = 64;
 /// How long a gateway may be paused before it reads a request, whose deadline starts only then.
 const GATEWAY_PAUSE_MAX: Duration = Duration::from_secs(10);

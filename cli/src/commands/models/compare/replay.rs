@@ -26,7 +26,7 @@ use crate::{
 const REPLAYED: [(Verdict, bool, usize); 3] =
     [(Verdict::Ok, false, 40), (Verdict::Nok, true, 200), (Verdict::Ok, true, 50)];
 
-/// The most records of one kind that are searched for those of a recipe.
+/// The maximum number of records of one kind that are searched to find a recipe's records.
 const SEARCHED_MAX: usize = 5 * PAGE_RECORDS_MAX;
 
 pub(in crate::commands::models) fn for_member(

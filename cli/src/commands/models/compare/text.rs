@@ -9,7 +9,7 @@ use crate::{
     output::{self, Table, time_us},
 };
 
-/// The most changes that the text lists. JSON has all.
+/// The maximum number of changes that the text lists. JSON has all.
 const LISTED_MAX: usize = 20;
 
 pub(in crate::commands::models) struct Text<'a>(pub(in crate::commands::models) &'a Report);

@@ -13,8 +13,8 @@ use crate::{
     output::{self, Progress},
 };
 
-/// The most model-labelled records of each verdict, newest first. More would outweigh the images that a person has
-/// checked.
+/// The maximum number of model-labelled records of each verdict, newest first. More would outweigh the images that a
+/// person has checked.
 const MODEL_LABELLED_MAX: usize = 200;
 
 pub(super) struct RecordImporter<'a> {

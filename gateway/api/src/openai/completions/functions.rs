@@ -7,7 +7,8 @@ use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// The most functions or messages that are translated. No more valid ones fit into the 4 MiB that a node reads.
+/// The maximum number of functions or messages that are translated. No more valid ones fit into the 4 MiB that a node
+/// reads.
 const ENTRIES_MAX: usize = 1 << 18;
 
 /// A tool, a tool call, or a `tool_choice` that names a tool.

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use super::{CHAT_FIELDS, COMPLETION_FIELDS, functions, response::Form};
 
-/// The most prompts in one request.
+/// The maximum number of prompts in one request.
 const PROMPTS_MAX: usize = 16;
 
 /// A decoded request: its prompts and generation options.

@@ -51,7 +51,7 @@ pub(super) struct Head {
     form: Form,
     id: String,
     created: u64,
-    /// As in the request.
+    /// The model's name, as the request gave it.
     model: String,
     /// The total of the generations that have finished.
     usage: TextUsage,

@@ -14,7 +14,8 @@ use super::{
     json::{array, raw, string},
 };
 
-/// The most bytes in a stored conversation, and in all items that one request refers to: twice a node's prompt limit.
+/// The maximum number of bytes in a stored conversation, and in all items that one request refers to: twice a node's
+/// prompt limit.
 pub(super) const CONVERSATION_BYTES_MAX: usize = 8 << 20;
 
 /// Returns the caller's stored turn with this id.

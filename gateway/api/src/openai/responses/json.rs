@@ -10,7 +10,8 @@ use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// The most input items, content parts or tools in one list. This many messages fill most of a prompt's 4 MiB.
+/// The maximum number of input items, content parts or tools in one list. This many messages fill most of a prompt's 4
+/// MiB.
 pub(super) const ENTRIES_MAX: usize = 1 << 16;
 
 /// Parses the object at `path`.

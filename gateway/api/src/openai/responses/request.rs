@@ -18,8 +18,8 @@ use super::{
     tools::{self, ChatTools},
 };
 
-/// The most bytes in the fields that a response echoes, equal to the prompt limit. They are held until the response
-/// ends.
+/// The maximum number of bytes in the fields that a response echoes, equal to the prompt limit. They are held until the
+/// response ends.
 const ECHO_BYTES_MAX: usize = 4 << 20;
 
 /// A request to `/v1/responses`, translated into a chat.

@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 
 use super::payload::Value;
 
-/// The most values of a response, and of a device: more than people look at, and too few for tensors.
+/// The maximum number of values of a response, and of a device: more than people look at, and too few for tensors.
 pub(super) const VALUES_MAX: usize = 128;
 
 /// The longest response that is parsed, because parsing runs on the network thread.

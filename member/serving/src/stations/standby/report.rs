@@ -31,7 +31,7 @@ impl Pair {
         standby.failover_obstacle(&active.condition)
     }
 
-    /// Extends this member's status to that of the whole pair.
+    /// Extends this member's status so that it describes the whole pair.
     pub(crate) fn complete(&self, status: &mut Status) {
         let Takeover { own, names: [_, other], .. } = &self.takeover;
         let [triggers, ok, nok, errors, missed] = self.takeover.counts(counts(status.counts));

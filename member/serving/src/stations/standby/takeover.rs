@@ -47,7 +47,7 @@ const HASH_LEASE: Duration = Duration::from_secs(3);
 /// detected its own isolation.
 const UNHEARD_CHANGE: Duration = Duration::from_secs(4);
 
-/// The most switches that the history keeps.
+/// The maximum number of switches that the history keeps.
 const SWITCHES_MAX: usize = 20;
 
 /// This many unplanned switches within [`FLAPPING_WINDOW`] are reported as flapping. Two can be a failover test, with a

@@ -31,10 +31,10 @@ pub(super) fn one_hot_encoder(call: &Call<'_>) -> Shapes {
     Some(vec![[call.shape(0)?, &[count(call, "cats_").into()]].concat()])
 }
 
-/// Selects from the last axis: columns of each row, or each row's entry of a shared list.
+/// Selects from the last axis: columns of each row, or each row's entry of a shared 1-D tensor.
 pub(super) fn array_feature_extractor(call: &Call<'_>) -> Shapes {
     let (_, outer) = call.shape(0)?.split_last().filter(|(last, _)| !last.is_rows())?;
-    // ONNX Runtime reads a list as a matrix of one row.
+    // ONNX Runtime reads a 1-D tensor as a matrix of one row.
     let outer = if outer.is_empty() { &[Dim::Fixed(1)] } else { outer };
     Some(vec![[outer, &[flatten(call.shape(1)?)?]].concat()])
 }
@@ -47,7 +47,7 @@ pub(super) fn feature_vectorizer(call: &Call<'_>) -> Shapes {
         .then(|| vec![vec![rows, Dim::Unknown]])
 }
 
-/// The first axis of a matrix of samples. These operators read a list as the features of a single sample.
+/// The first axis of a matrix of samples. These operators read a 1-D tensor as the features of a single sample.
 fn samples(shape: &[Dim]) -> Option<Dim> {
     if let [rows @ Dim::Rows(_), _] = shape { Some(*rows) } else { None }
 }

@@ -95,7 +95,7 @@ pub(super) fn gemm(call: &Call<'_>) -> Shapes {
     (row_axis(&broadcast(&product, bias)?) == row_axis(&product)).then(|| vec![product])
 }
 
-/// The shape of NumPy's `matmul`, in which a list adds no axis to the result.
+/// The shape of NumPy's `matmul`, in which a 1-D operand adds no axis to the result.
 fn product(left: &[Dim], right: &[Dim]) -> Option<Vec<Dim>> {
     let (left_stack, left) = left.split_at(left.len().saturating_sub(2));
     let (right_stack, right) = right.split_at(right.len().saturating_sub(2));

@@ -96,7 +96,7 @@ pub(super) fn tile(call: &Call<'_>) -> Shapes {
 
 pub(super) fn squeeze(call: &Call<'_>) -> Shapes {
     let (shape, axes) = (call.shape(0)?, call.axes(1)?);
-    // Without axes it removes every axis of length 1, also that of a single row.
+    // Without axes, `Squeeze` removes every axis of length 1, including the row axis of a single row.
     if axes.is_empty() && (call.input(1).is_some() || shape.iter().any(|dim| dim.fixed().is_none())) {
         return None;
     }
@@ -189,7 +189,7 @@ pub(super) fn slice(call: &Call<'_>) -> Shapes {
     for range in SliceRange::all(call)? {
         let dim = &mut shape[range.axis];
         *dim = match (*dim, range.start, range.end, range.step) {
-            // tf2onnx lists every axis, also those that it keeps whole.
+            // tf2onnx lists every axis, including those that it does not slice.
             (Dim::Rows(1), Dim::Fixed(0), Dim::Fixed(OPEN_END..), Dim::Fixed(1)) => *dim,
             _ => dim.fixed().and_then(|length| range.resolve(length)).map(|(.., count)| count).into(),
         };

@@ -29,7 +29,7 @@ pub(super) fn is_deterministic(operation: &Operation) -> bool {
     }
     let is_random = operator.starts_with("Random")
         || matches!(operator.as_str(), "Bernoulli" | "Multinomial")
-        // Its third input can turn training on.
+        // Dropout's third input can turn training on.
         || (operator == "Dropout" && inputs.len() > 2);
     matches!(domain.as_str(), "" | "ai.onnx" | ML_DOMAIN) && !is_random
 }

@@ -1,4 +1,4 @@
-//! What the proof knows of a value: its shape, and the elements of a small one.
+//! The abstract value that the proof tracks: a tensor's shape and, for a small tensor, its elements.
 
 use crate::graph::{Literal, NUMBERS_MAX};
 

@@ -32,7 +32,7 @@ pub(super) fn tokenizer(call: &Call<'_>) -> Shapes {
 }
 
 pub(super) fn tf_idf(call: &Call<'_>) -> Shapes {
-    // A list is a single sequence.
+    // A 1-D input is a single sequence.
     let [rows, _] = *call.shape(0)? else { return None };
     Some(vec![vec![rows, Dim::Unknown]])
 }

@@ -6,11 +6,11 @@
 /// The KV cache's capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
-    /// The most concurrent sequences.
+    /// The maximum number of concurrent sequences.
     pub slots: usize,
-    /// The most tokens in one sequence. It does not exceed `tokens`.
+    /// The maximum number of tokens in one sequence. It does not exceed `tokens`.
     pub context: usize,
-    /// The most tokens in all slots together.
+    /// The maximum number of tokens in all slots together.
     pub tokens: usize,
 }
 

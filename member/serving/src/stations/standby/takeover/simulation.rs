@@ -407,7 +407,7 @@ impl Plant {
             && self.machines[at].connected().is_some_and(|side| side.own.is_active && side.veto().is_none())
     }
 
-    /// Whether a content is neither the confirmed one, nor that of a later push such as an undo.
+    /// Whether the content is neither the confirmed one, nor from a later push such as an undo.
     fn is_replaced(&self, runs: [Push; 2]) -> bool {
         let allows = |of: usize, push: &Push| {
             self.confirmed[of].counter <= push.counter && push.content == runs[of].content
