@@ -130,16 +130,16 @@ impl Addends {
     ///
     /// # Errors
     /// The response is not a sum. The error contains its status and body.
-    pub fn read(self, answer: &HttpAnswer) -> Result<SumResponse, String> {
-        let invalid = |what: &str| format!("{what}: {} {}", answer.status, answer.text());
-        if answer.status != 200 {
+    pub fn read(self, response: &HttpAnswer) -> Result<SumResponse, String> {
+        let invalid = |what: &str| format!("{what}: {} {}", response.status, response.text());
+        if response.status != 200 {
             return Err(invalid("no sum"));
         }
-        let number = |name| answer.header(name).and_then(|value| value.parse::<usize>().ok());
+        let number = |name| response.header(name).and_then(|value| value.parse::<usize>().ok());
         let json = number("inference-header-content-length").ok_or_else(|| invalid("not binary"))?;
-        let node = answer.header("x-lineside-node").and_then(|node| node.parse().ok());
+        let node = response.header("x-lineside-node").and_then(|node| node.parse().ok());
         Ok(SumResponse {
-            is_correct: answer.body.get(json..).is_some_and(|bytes| self.is_sum(bytes)),
+            is_correct: response.body.get(json..).is_some_and(|bytes| self.is_sum(bytes)),
             node: node.ok_or_else(|| invalid("the answer names no node"))?,
             attempts: number("x-lineside-attempts")
                 .and_then(|n| n.try_into().ok())
@@ -158,7 +158,7 @@ pub async fn add_by_quic(client: &Client, addends: Addends) -> Result<SumRespons
     if let Some(rounds) = addends.rounds {
         request = request.input("rounds", &[1], &[rounds]);
     }
-    let answer = request.deadline(DEADLINE).send().await?;
-    let is_correct = answer.output("sum").is_ok_and(|sum| addends.is_sum(sum.bytes()));
-    Ok(SumResponse { is_correct, node: answer.node, attempts: answer.attempts })
+    let response = request.deadline(DEADLINE).send().await?;
+    let is_correct = response.output("sum").is_ok_and(|sum| addends.is_sum(sum.bytes()));
+    Ok(SumResponse { is_correct, node: response.node, attempts: response.attempts })
 }

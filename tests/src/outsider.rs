@@ -76,8 +76,8 @@ impl Outsider {
 
     async fn send<P: Serialize>(&self, address: SocketAddr, call: Outbound<P>) -> Result<Reply, String> {
         let node = self.greet(address).await.map_err(|error| error.to_string())?.identity.node;
-        let answer = timeout(PATIENCE, self.mesh.call(Destination { node, address }, call)).await;
-        answer.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())
+        let response = timeout(PATIENCE, self.mesh.call(Destination { node, address }, call)).await;
+        response.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())
     }
 
     /// Sends one gossip datagram. Its delivery is not acknowledged.

@@ -91,8 +91,8 @@ impl InferArgs {
                     Ok(Answer { node, .. }) | Err(CallError::Refused { node, .. }) => {
                         let params =
                             ModelParams { model: listed.name.clone(), version: Some(listed.version) };
-                        let answer = client.ask_member(node, method::MODELS_GET, &params).await;
-                        loaded = answer.map_err(|error| call_failed(&error))?;
+                        let response = client.ask_member(node, method::MODELS_GET, &params).await;
+                        loaded = response.map_err(|error| call_failed(&error))?;
                         require_inputs(&loaded)?
                     }
                     Err(error) => return Err(call_failure(&error, listed, None)),
@@ -104,8 +104,8 @@ impl InferArgs {
             let detailed: ModelInfo;
             let info = if info.state == ModelState::Ready && info.outputs.is_empty() && info.slots > 0 {
                 let params = ModelParams { model: info.name.clone(), version: Some(info.version) };
-                let answer = client.ask(method::MODELS_GET, &params).await;
-                detailed = answer.map_err(|error| call_failed(&error))?;
+                let response = client.ask(method::MODELS_GET, &params).await;
+                detailed = response.map_err(|error| call_failed(&error))?;
                 &detailed
             } else {
                 info
@@ -129,8 +129,8 @@ impl InferArgs {
                 request = request.output(name);
             }
             let start = Instant::now();
-            let answer = request.send().await.map_err(|error| call_failure(&error, info, kind))?;
-            show(&roster, &answer, start.elapsed(), kind, format.output)
+            let response = request.send().await.map_err(|error| call_failure(&error, info, kind))?;
+            show(&roster, &response, start.elapsed(), kind, format.output)
         })
     }
 }
@@ -209,15 +209,21 @@ fn call_failure(error: &CallError, model: &ModelInfo, kind: Option<FileKind>) ->
     Failure::new(Exit::Failure, format!("the request to {} failed", model.name), error, remedy)
 }
 
-fn show(roster: &Roster, answer: &Answer, took: Duration, kind: Option<FileKind>, format: Format) -> Outcome {
-    let row = roster.rows().iter().find(|row| row.node == answer.node);
-    let node = row.map_or_else(|| answer.node.short(), |row| label(roster.rows(), row));
+fn show(
+    roster: &Roster,
+    response: &Answer,
+    took: Duration,
+    kind: Option<FileKind>,
+    format: Format,
+) -> Outcome {
+    let row = roster.rows().iter().find(|row| row.node == response.node);
+    let node = row.map_or_else(|| response.node.short(), |row| label(roster.rows(), row));
     let prediction =
-        kind.filter(|kind| kind.0.task == Task::Predict).map(|_| prediction::read(answer)).transpose()?;
+        kind.filter(|kind| kind.0.task == Task::Predict).map(|_| prediction::read(response)).transpose()?;
     output::note_if_unoptimised();
     match format {
-        Format::Json => output::json(&outputs::json(answer, prediction, &node, took))?,
-        Format::Table => output::data(outputs::text(answer, prediction.as_ref(), &node, took))?,
+        Format::Json => output::json(&outputs::json(response, prediction, &node, took))?,
+        Format::Table => output::data(outputs::text(response, prediction.as_ref(), &node, took))?,
     }
     Ok(Exit::Ok)
 }

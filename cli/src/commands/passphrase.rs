@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The remedy for a file that does not contain a valid passphrase.
-const ONLY_LINE: &str = "write the passphrase into it as its only line";
+const FILE_FORMAT_REMEDY: &str = "write the passphrase into it as its only line";
 
 /// The flag of every command that uses the CA key.
 #[derive(Clone, Debug, Default, Args)]
@@ -58,7 +58,11 @@ pub(crate) fn fresh(file: Option<&Path>) -> Result<Zeroizing<String>, Failure> {
     };
     let passphrase = read_file(file)?;
     if passphrase.contains('\n') {
-        return Err(unusable(file, "it has several lines, which cannot be typed at a prompt", ONLY_LINE));
+        return Err(unusable(
+            file,
+            "it has several lines, which cannot be typed at a prompt",
+            FILE_FORMAT_REMEDY,
+        ));
     }
     Ok(passphrase)
 }
@@ -73,7 +77,7 @@ fn read_file(file: &Path) -> Result<Zeroizing<String>, Failure> {
             // The error includes its own remedy.
             PassphraseFileError::Unsafe(_) => "",
             PassphraseFileError::TooLong | PassphraseFileError::NoText | PassphraseFileError::Empty => {
-                ONLY_LINE
+                FILE_FORMAT_REMEDY
             }
         };
         unusable(file, error, remedy)

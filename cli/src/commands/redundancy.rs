@@ -50,26 +50,26 @@ pub(super) fn warn_of_revocation(config: &Config, node: NodeId) {
     else {
         return;
     };
-    let ask = async {
+    let query = async {
         let client = connect(&identity, &[member.members.to_string()]).await.ok()?;
         let roster = client.roster();
         let machine = match roster.rows().iter().find(|row| row.node == node) {
             Some(row) if row.state.parse().is_ok_and(Standing::is_present) => {
                 Some(without(&client, roster.rows(), row).await)
             }
-            Some(row) => Some(without_absent(config, roster.rows(), row)),
+            Some(row) => Some(losses_of_absent(config, roster.rows(), row)),
             None => None,
         };
         client.close().await;
         machine
     };
-    if let Ok(Some(machine)) = runtime.block_on(async { timeout(2 * TIMEOUT, Box::pin(ask)).await }) {
+    if let Ok(Some(machine)) = runtime.block_on(async { timeout(2 * TIMEOUT, Box::pin(query)).await }) {
         warn(&format!("without {}", machine.name), machine.losses.iter());
     }
 }
 
 /// Returns what the cluster lacks without an absent member, which cannot report its holdings.
-fn without_absent(config: &Config, rows: &[MemberRow], row: &MemberRow) -> MachineLosses {
+fn losses_of_absent(config: &Config, rows: &[MemberRow], row: &MemberRow) -> MachineLosses {
     let mut last = MemberRow { state: Standing::Alive.as_str().to_owned(), ..row.clone() };
     if let Some(member) = &mut last.member {
         member.draining = false;

@@ -126,7 +126,7 @@ impl RequestsArgs {
             requests.sort_by_key(|request| request.at);
             let text = match &filter.id {
                 Some(id) if requests.is_empty() => return Err(not_found(id)),
-                Some(_) => requests.iter().map(Request::in_full).collect::<Vec<_>>().join("\n"),
+                Some(_) => requests.iter().map(Request::details_text).collect::<Vec<_>>().join("\n"),
                 None => table(&requests, all, now_ms).to_string(),
             };
             format.output.write(text, &requests)?;
@@ -234,7 +234,7 @@ impl Request {
         [self.kinds.join(","), self.gateway.clone(), client, model, self.result(), attempts.join(",")]
     }
 
-    fn in_full(&self) -> String {
+    fn details_text(&self) -> String {
         let mut lines = vec![
             ("request", format!("{} ({})", self.id, self.kinds.join(", "))),
             ("other ids", self.other_ids.join(", ")),

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     connect::{ConnectArgs, call_failed, label, members},
-    models::versions::{LOAD_TIMEOUT, listed, wait, who_serves},
+    models::versions::{LOAD_TIMEOUT, describe_serving, listed, wait},
     stations,
 };
 use crate::{
@@ -150,7 +150,7 @@ async fn decide(
         return Err(Failure::new(
             Exit::Failure,
             what,
-            who_serves(&rows, name),
+            describe_serving(&rows, name),
             format!("`lineside models {name}` says why"),
         ));
     }
@@ -185,12 +185,15 @@ fn canary(
         return Err(Failure::new(
             Exit::Failure,
             format!("{name} version {named} is not a canary"),
-            who_serves(rows, name),
+            describe_serving(rows, name),
             remedy,
         ));
     }
     let version = newest.ok_or_else(|| {
-        rejected(who_serves(rows, name), "`lineside models push --canary PERCENT` starts one".to_owned())
+        rejected(
+            describe_serving(rows, name),
+            "`lineside models push --canary PERCENT` starts one".to_owned(),
+        )
     })?;
     match (order, stage(rows, name, version)) {
         (RolloutOrder::Promote, Stage::Failed) if named.is_none() => Err(rejected(

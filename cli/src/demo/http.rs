@@ -7,7 +7,7 @@ use lineside_lab::{Body, Http, header};
 use serde::Deserialize;
 
 use super::{
-    samples::{Answer, Sample},
+    samples::{Prediction, Sample},
     tally::Reply,
 };
 
@@ -24,7 +24,7 @@ pub(super) async fn infer(
     }
     let node = response.header(header::NODE).context("the response names no node")?.to_owned();
     let attempts = response.header(header::ATTEMPTS).and_then(|attempts| attempts.parse().ok()).unwrap_or(1);
-    Ok(Reply { answer: answer(sample, &response.body)?, node, attempts })
+    Ok(Reply { prediction: prediction(sample, &response.body)?, node, attempts })
 }
 
 /// Encodes a sample as plain JSON, as `curl` would send it.
@@ -49,7 +49,7 @@ pub(super) fn binary(sample: &Sample) -> Body {
 }
 
 /// Reads the model's prediction from a JSON response.
-fn answer(sample: &Sample, body: &[u8]) -> anyhow::Result<Answer> {
+fn prediction(sample: &Sample, body: &[u8]) -> anyhow::Result<Prediction> {
     #[derive(Deserialize)]
     struct InferResponse {
         outputs: Vec<Output>,
@@ -64,12 +64,12 @@ fn answer(sample: &Sample, body: &[u8]) -> anyhow::Result<Answer> {
     let output = outputs.into_iter().find(|output| output.name == sample.output);
     let data = output.with_context(|| format!("the response has no {}", sample.output))?.data;
     match sample.expected {
-        Answer::Class(_) => {
+        Prediction::Class(_) => {
             let probabilities: Vec<f32> = serde_json::from_value(data).context("probabilities")?;
-            Ok(Answer::Class(argmax(&probabilities).context("no probabilities")?))
+            Ok(Prediction::Class(argmax(&probabilities).context("no probabilities")?))
         }
-        Answer::Anomalous(_) => match data.as_array().and_then(|data| data.first()?.as_bool()) {
-            Some(anomalous) => Ok(Answer::Anomalous(anomalous)),
+        Prediction::Anomalous(_) => match data.as_array().and_then(|data| data.first()?.as_bool()) {
+            Some(anomalous) => Ok(Prediction::Anomalous(anomalous)),
             None => bail!("{} is not a boolean: {data}", sample.output),
         },
     }
@@ -102,12 +102,12 @@ mod tests {
     fn the_checked_output_is_found_among_others() {
         let picture = sample_for(samples::SURFACE);
         let body = br#"{"model_name":"m","outputs":[{"name":"x","data":[9]},{"name":"probabilities","datatype":"FP32","shape":[1,5],"data":[0.1,0.2,0.6,0.05,0.05]}]}"#;
-        assert_eq!(answer(&picture, body).unwrap(), Answer::Class(2));
+        assert_eq!(prediction(&picture, body).unwrap(), Prediction::Class(2));
         let row = sample_for(samples::VIBRATION);
         let body = br#"{"outputs":[{"name":"score","data":[0.9]},{"name":"anomalous","data":[true]}]}"#;
-        assert_eq!(answer(&row, body).unwrap(), Answer::Anomalous(true));
+        assert_eq!(prediction(&row, body).unwrap(), Prediction::Anomalous(true));
         for wrong in [&b"{}"[..], br#"{"outputs":[]}"#, br#"{"outputs":[{"name":"anomalous","data":[1]}]}"#] {
-            assert!(answer(&row, wrong).is_err());
+            assert!(prediction(&row, wrong).is_err());
         }
     }
 }

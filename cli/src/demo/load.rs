@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     http::{self, argmax},
-    samples::{self, Answer, Sample},
+    samples::{self, Prediction, Sample},
     tally::{Protocol, Reply, Tally},
 };
 
@@ -178,12 +178,12 @@ impl Caller {
         let request = self.client.infer(sample.model).tensor(input).output(sample.output).deadline(DEADLINE);
         let response = request.send().await?;
         let output = response.output(sample.output)?;
-        let answer = match sample.expected {
-            Answer::Class(_) => argmax(&output.to_vec::<f32>()?).map(Answer::Class),
-            Answer::Anomalous(_) => output.to_vec::<bool>()?.first().copied().map(Answer::Anomalous),
+        let prediction = match sample.expected {
+            Prediction::Class(_) => argmax(&output.to_vec::<f32>()?).map(Prediction::Class),
+            Prediction::Anomalous(_) => output.to_vec::<bool>()?.first().copied().map(Prediction::Anomalous),
         };
-        let Some(answer) = answer else { bail!("{} is empty", sample.output) };
-        Ok(Reply { answer, node: response.node.to_string(), attempts: response.attempts.into() })
+        let Some(prediction) = prediction else { bail!("{} is empty", sample.output) };
+        Ok(Reply { prediction, node: response.node.to_string(), attempts: response.attempts.into() })
     }
 }
 

@@ -378,7 +378,7 @@ mod tests {
             let protocol = if index % 2 == 0 { Protocol::Http } else { Protocol::Quic };
             let node = if index % 3 == 0 { "press" } else { "weld" };
             let attempts = if index == 7 { 2 } else { 1 };
-            let reply = Reply { answer: sample.expected, node: node.into(), attempts };
+            let reply = Reply { prediction: sample.expected, node: node.into(), attempts };
             tally.record_response(protocol, sample, &reply, Duration::from_millis(2));
         }
         let models =

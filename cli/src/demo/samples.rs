@@ -45,7 +45,7 @@ const ROWS: &str = include_str!("../../../models/samples/vibration-anomaly/rows.
 
 /// A model's prediction for one input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Prediction {
     /// The class with the highest probability.
     Class(usize),
     /// Anomalous or not.
@@ -65,9 +65,9 @@ pub(super) struct Sample {
     /// The name of the output that is checked.
     pub(super) output: &'static str,
     /// The model's prediction when it is served correctly.
-    pub(super) expected: Answer,
+    pub(super) expected: Prediction,
     /// The ground truth.
-    pub(super) truth: Answer,
+    pub(super) truth: Prediction,
 }
 
 impl Sample {
@@ -124,7 +124,7 @@ fn pictures() -> Vec<Sample> {
     let labels: Labels = serde_json::from_str(PICTURE_LABELS).expect("the embedded labels are valid");
     let class = |name: &str| {
         let index = labels.classes.iter().position(|class| class == name);
-        Answer::Class(index.expect("every label is a class"))
+        Prediction::Class(index.expect("every label is a class"))
     };
     let pixels = labels.height * labels.width;
     let pictures = SURFACES.chunks_exact(pixels).zip(&labels.images);
@@ -148,8 +148,8 @@ fn rows() -> Vec<Sample> {
         shape: vec![1, row.features.len() as u64],
         bytes: row.features.iter().flat_map(|feature| feature.to_le_bytes()).collect(),
         output: "anomalous",
-        expected: Answer::Anomalous(row.expected),
-        truth: Answer::Anomalous(row.anomalous),
+        expected: Prediction::Anomalous(row.expected),
+        truth: Prediction::Anomalous(row.anomalous),
     };
     rows.rows.into_iter().map(sample).collect()
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use hdrhistogram::Histogram;
 
-use super::samples::{Answer, Sample};
+use super::samples::{Prediction, Sample};
 
 /// The maximum number of reasons that are kept: enough to see what went wrong, few enough to print.
 const REASONS_MAX: usize = 5;
@@ -34,7 +34,7 @@ impl Protocol {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reply {
     /// The model's prediction.
-    pub(super) answer: Answer,
+    pub(super) prediction: Prediction,
     /// The node that ran the model.
     pub(super) node: String,
     /// The number of attempts that the request took.
@@ -117,8 +117,8 @@ impl Tally {
         *self.nodes.entry(reply.node.clone()).or_default() += 1;
         let accuracy = self.models.entry(sample.model).or_default();
         accuracy.answered += 1;
-        accuracy.as_labelled += u64::from(reply.answer == sample.truth);
-        if reply.answer == sample.expected {
+        accuracy.as_labelled += u64::from(reply.prediction == sample.truth);
+        if reply.prediction == sample.expected {
             self.correct += 1;
         } else {
             self.wrong += 1;
@@ -126,7 +126,7 @@ impl Tally {
             let protocol = protocol.as_str();
             self.add_reason(format!(
                 "{protocol} {model}: {:?} instead of {:?}",
-                reply.answer, sample.expected
+                reply.prediction, sample.expected
             ));
         }
     }
@@ -187,8 +187,8 @@ mod tests {
             .expect("one")
     }
 
-    fn reply(answer: Answer, attempts: u64) -> Reply {
-        Reply { answer, node: "press".into(), attempts }
+    fn reply(prediction: Prediction, attempts: u64) -> Reply {
+        Reply { prediction, node: "press".into(), attempts }
     }
 
     #[test]
@@ -211,8 +211,8 @@ mod tests {
         let mut tally = Tally::default();
         let sample = sample();
         let other = match sample.expected {
-            Answer::Class(class) => Answer::Class(class + 1),
-            Answer::Anomalous(flag) => Answer::Anomalous(!flag),
+            Prediction::Class(class) => Prediction::Class(class + 1),
+            Prediction::Anomalous(flag) => Prediction::Anomalous(!flag),
         };
         tally.record_response(Protocol::Http, &sample, &reply(other, 1), Duration::ZERO);
         assert_eq!((tally.responses(), tally.correct, tally.wrong), (1, 0, 1));

@@ -64,10 +64,10 @@ impl Head {
 }
 
 /// Handles a generation request. With `is_stream`, the response is a stream of server-sent events.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     inference: Inference<'_>,
     model: &LanguageModel,
-    (body, room): (Bytes, Reservation),
+    (body, reservation): (Bytes, Reservation),
     is_stream: bool,
 ) -> Result<HttpResponse, Rejection> {
     let body = repair_surrogates(body);
@@ -78,7 +78,7 @@ pub(crate) async fn answer(
     let (id, (request, ignored)) = read(&body, make).map_err(to_fault)?;
     let head = Head { id, model: model.name.as_str().to_owned(), version: model.version };
     let generation = inference.ignoring(&ignored).generate(request).await?;
-    drop((body, room));
+    drop((body, reservation));
     let flight = generation.flight();
     let response = if is_stream {
         HttpResponse::events(stream::unfold(Some((head, generation)), next_event))

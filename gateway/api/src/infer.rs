@@ -62,9 +62,9 @@ pub async fn answer_with_id(
     target: &Target<'_>,
     id: &mut Option<String>,
 ) -> Result<HttpResponse, Rejection> {
-    let (body, mut room, head_start) = match ctx.streamable_length() {
+    let (body, mut reservation, head_start) = match ctx.streamable_length() {
         Some(length) => Box::pin(preview::stream_body(&mut ctx, target, length)).await?,
-        None => ctx.body().await.map(|(body, room)| (body, room, None))?,
+        None => ctx.body().await.map(|(body, reservation)| (body, reservation, None))?,
     };
     // Take the permit before decoding, which may wait for the worker pool.
     let _permit = ctx.enter()?;
@@ -74,9 +74,9 @@ pub async fn answer_with_id(
             let json_bytes = json_length.unwrap_or(body.len());
             let body = Body::new(&ctx, target, body, json_length)?;
             let parsed = if worker_pool::is_large(json_bytes) {
-                Box::pin(body.parse_in_pool(&mut room, id)).await
+                Box::pin(body.parse_in_pool(&mut reservation, id)).await
             } else {
-                body.parse(&mut room, id)
+                body.parse(&mut reservation, id)
             };
             parsed.map_err(|fault| reject_body(&ctx, target, fault))?
         }
@@ -84,12 +84,12 @@ pub async fn answer_with_id(
     let mut inference = ctx.into_inference()?.ignoring(&request.ignored);
     inference.envelope.has_permit = true;
     inference.set_head_start(head_start);
-    room.grow(request.made)?;
+    reservation.grow(request.made)?;
     let (request, own_id, wants) = request.into_parts();
     *id = own_id;
     let outcome = inference.infer(request).await;
     // The request has been freed. Release its reservation, so that the response can use the memory.
-    drop(room);
+    drop(reservation);
     let inferred = outcome?;
     let form = Form::Tensors(wants);
     let json_bytes = form.json_bytes(&inferred.reply);
@@ -118,7 +118,7 @@ pub fn generate_with_id<'a>(
     id: &'a mut Option<String>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, mut room) = ctx.json().await?;
+        let (body, mut reservation) = ctx.json().await?;
         let models = ctx.described(target).await;
         let model = models::find(&models, &target.model, target.version.as_deref())
             .inspect_err(|_| *id = id_of(&body))?;
@@ -127,7 +127,7 @@ pub fn generate_with_id<'a>(
             let inference = ctx.inference()?;
             let model =
                 inference.language_model_among(models, Some(&target.model), target.version.as_deref())?;
-            return generate_fields::answer(inference, &model, (body, room), is_stream).await;
+            return generate_fields::handle(inference, &model, (body, reservation), is_stream).await;
         }
         if model.inputs.is_empty() && model.state != ModelState::Ready {
             *id = id_of(&body);
@@ -140,11 +140,11 @@ pub fn generate_with_id<'a>(
             .map_err(|fault| encoding::or_encoding(&body, fault))?;
         drop((models, body));
         let inference = ctx.inference()?;
-        room.grow(request.made)?;
+        reservation.grow(request.made)?;
         let (request, own_id, _) = request.into_parts();
         *id = own_id;
         let outcome = inference.infer(request).await;
-        drop(room);
+        drop(reservation);
         let inferred = outcome?;
         let form = if is_stream { Form::Event } else { Form::Object };
         let json_bytes = form.json_bytes(&inferred.reply);
@@ -159,10 +159,10 @@ pub fn generate_with_id<'a>(
 /// Returns the `id` of a body whose other fields are invalid, or are parsed elsewhere.
 fn id_of(json: &[u8]) -> Option<String> {
     #[derive(serde::Deserialize)]
-    struct Named {
+    struct IdOnly {
         id: Option<String>,
     }
-    serde_json::from_slice::<Named>(json).ok()?.id
+    serde_json::from_slice::<IdOnly>(json).ok()?.id
 }
 
 async fn respond_in_pool(
@@ -176,10 +176,10 @@ async fn respond_in_pool(
 
 /// Encodes the response, which holds its memory reservation until it is sent.
 fn respond(inferred: Inferred, id: Option<&str>, form: &Form) -> Result<HttpResponse, Rejection> {
-    let Inferred { reply, mut room, flight, .. } = inferred;
+    let Inferred { reply, room: mut reservation, flight, .. } = inferred;
     let (node, attempts) = (reply.report.node, reply.report.attempts);
-    match encode_reply(reply, id, form, &mut room) {
-        Ok(response) => Ok(response.holding(room).by(flight)),
+    match encode_reply(reply, id, form, &mut reservation) {
+        Ok(response) => Ok(response.holding(reservation).by(flight)),
         Err(fault) => Err(Rejection::from(fault).by_node(node, attempts)),
     }
 }
@@ -189,18 +189,18 @@ fn encode_reply(
     reply: InferReply,
     id: Option<&str>,
     form: &Form,
-    room: &mut Reservation,
+    reservation: &mut Reservation,
 ) -> Result<HttpResponse, Fault> {
     let Form::Tensors(wants) = form else {
         let json = oip::write_generated(reply, id)?;
-        room.grow(json.len()).map_err(has_run)?;
+        reservation.grow(json.len()).map_err(has_run)?;
         return Ok(match form {
             Form::Event => HttpResponse::event_stream(Pieces::new(event(&json), Vec::new())),
             Form::Tensors(_) | Form::Object => HttpResponse::text(StatusCode::OK, "application/json", json),
         });
     };
     let encoded = oip::write(reply, id, wants)?;
-    room.grow(encoded.json.len()).map_err(has_run)?;
+    reservation.grow(encoded.json.len()).map_err(has_run)?;
     let json_length = encoded.is_binary.then_some(encoded.json.len());
     let content_type = if encoded.is_binary { "application/octet-stream" } else { "application/json" };
     let response = HttpResponse::new(StatusCode::OK, content_type, Pieces::new(encoded.json, encoded.binary));
@@ -252,8 +252,8 @@ impl Body {
     }
 
     /// Parses the body. If it is invalid, stores its `id` field in `id`.
-    fn parse(self, room: &mut Reservation, id: &mut Option<String>) -> Result<InferRequest, Fault> {
-        let json = encoding::utf8(self.json, room)?;
+    fn parse(self, reservation: &mut Reservation, id: &mut Option<String>) -> Result<InferRequest, Fault> {
+        let json = encoding::utf8(self.json, reservation)?;
         oip::parse(&json, self.beside, self.model, self.version)
             .inspect_err(|_| *id = id_of(&json))
             .map_err(|fault| encoding::or_encoding(&json, fault))
@@ -261,18 +261,19 @@ impl Body {
 
     async fn parse_in_pool(
         self,
-        room: &mut Reservation,
+        reservation: &mut Reservation,
         id: &mut Option<String>,
     ) -> Result<InferRequest, Fault> {
         // The pool keeps working if the request is cancelled, so the closure must own the reservation.
-        let mut own_room = room.split();
+        let mut pool_reservation = reservation.split();
         let json_bytes = self.json.len();
         let mut own_id = None;
-        let (parsed, own_room, own_id) =
-            worker_pool::run(json_bytes, move || (self.parse(&mut own_room, &mut own_id), own_room, own_id))
-                .await;
+        let (parsed, pool_reservation, own_id) = worker_pool::run(json_bytes, move || {
+            (self.parse(&mut pool_reservation, &mut own_id), pool_reservation, own_id)
+        })
+        .await;
         *id = own_id;
-        room.join(own_room);
+        reservation.join(pool_reservation);
         parsed
     }
 }

@@ -73,7 +73,7 @@ pub fn answer<'a>(
                 inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict).ok()?;
             preview::decode(model, &content_type, head, length?, parameters.clone())
         });
-        let (body, room, head_start) = streamed.await?;
+        let (body, reservation, head_start) = streamed.await?;
         let (element, mut body) = (body.as_element(), body.into_bytes());
 
         let mut inference = ctx.inference()?;
@@ -92,7 +92,7 @@ pub fn answer<'a>(
         }
         let warnings = Arc::new(OnceLock::new());
         let output = Output { only_verdict, keep_as, warnings: Arc::clone(&warnings) };
-        let body = call.run(inference, room, output).await?;
+        let body = call.run(inference, reservation, output).await?;
         let mut response =
             body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" });
         let texts = warnings.get().and_then(serde_json::Value::as_array).into_iter().flatten();
@@ -122,10 +122,10 @@ pub async fn of_image(
     let keep_as = (shared.config().recent > 0).then(|| (id.to_owned(), format!("/v2/models/{name}/predict")));
     // Reserve nothing: the camera bounds the image size, and uploads that exhaust the gateway's memory budget must not
     // stop a production line.
-    let room = shared.bodies.reserve(0)?;
+    let reservation = shared.bodies.reserve(0)?;
     let call = PredictCall::new(model, "", image, parameters);
     let call = call.map_err(|rejection| invalid(rejection.message()))?;
-    call.inspect(inference, room, keep_as).await
+    call.inspect(inference, reservation, keep_as).await
 }
 
 /// Returns the form part that holds the input, and adds the other parts to `parameters`.

@@ -30,13 +30,13 @@ pub fn answer<'a>(
     Box::pin(async move {
         // Check the permission before reading the body. The model, which the body names, is checked later.
         ctx.may(Permission::Infer, None)?;
-        let (body, room) = ctx.json().await?;
-        let (mut request, room) = RerankRequest::decode(body, room, api).await?;
+        let (body, reservation) = ctx.json().await?;
+        let (mut request, reservation) = RerankRequest::decode(body, reservation, api).await?;
         let name = request.model.take().or_else(|| model_in_query(ctx.head.uri.query()));
         let id = ctx.state.id.to_str().unwrap_or_default().to_owned();
         let inference = ctx.inference()?;
         let model = name.map_or_else(|| inference.only_reranker(), Ok)?;
-        Ok(request.run(inference, room, &model, id).await?.into_json_response())
+        Ok(request.run(inference, reservation, &model, id).await?.into_json_response())
     })
 }
 
@@ -46,19 +46,19 @@ pub fn model_in_query(query: Option<&str>) -> Option<String> {
 }
 
 impl RerankRequest {
-    /// Decodes a request, in the worker pool if it is large. The reservation `room` covers the JSON, and then the
+    /// Decodes a request, in the worker pool if it is large. The reservation `reservation` covers the JSON, and then the
     /// decoded request.
     ///
     /// # Errors
     /// The request is invalid, or the memory budget is exhausted.
     pub async fn decode(
         json: Bytes,
-        mut room: Reservation,
+        mut reservation: Reservation,
         api: RerankApi,
     ) -> Result<(Self, Reservation), Fault> {
         // Reserve memory for the texts, and for the document that is sent to the node.
-        room.grow(json.len().saturating_mul(2))?;
-        worker_pool::run(json.len(), move || Ok((Self::parse(&json, api)?, room))).await
+        reservation.grow(json.len().saturating_mul(2))?;
+        worker_pool::run(json.len(), move || Ok((Self::parse(&json, api)?, reservation))).await
     }
 
     /// Runs the request on `model`, and encodes the response, which echoes `id`.
@@ -68,7 +68,7 @@ impl RerankRequest {
     pub async fn run(
         self,
         inference: Inference<'_>,
-        room: Reservation,
+        reservation: Reservation,
         model: &str,
         id: String,
     ) -> Result<TaskBody, InferenceError> {
@@ -76,15 +76,15 @@ impl RerankRequest {
         let inference = inference.ignoring(&ignored);
         let (model, tag) = split_tag(model);
         let model = inference.task_model(model, version.as_deref().or(tag), TaskRoute::Rerank)?;
-        // The echoed documents outlive the call, which releases `room`, so they need their own reservation.
+        // The echoed documents outlive the call, which releases `reservation`, so they need their own reservation.
         let echoed_bytes = echoed.iter().map(String::len).sum();
-        let echoed_room = inference.shared().bodies.reserve(echoed_bytes)?;
+        let echoed_reservation = inference.shared().bodies.reserve(echoed_bytes)?;
         let json = (Task::CONTENT_TYPE.to_owned(), Parameter::Text("application/json".to_owned()));
         let input = TaskInput::one(Task::DOCUMENT, count, document, Parameters::from([json]))?;
-        let ranking = inference.run_task(model, input, room).await?;
+        let ranking = inference.run_task(model, input, reservation).await?;
         ranking
             .encode(echoed_bytes, move |ranking| {
-                let _room = echoed_room;
+                let _reservation = echoed_reservation;
                 response::write(ranking, api, &id, count, &echoed)
             })
             .await

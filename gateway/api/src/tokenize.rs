@@ -39,7 +39,7 @@ struct Request<'a> {
 /// Turns a text or a conversation into tokens, or tokens into a text.
 pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, _room) = ctx.json().await?;
+        let (body, _reservation) = ctx.json().await?;
         let body = repair_surrogates(body);
         let to_fault =
             |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
@@ -47,8 +47,8 @@ pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpR
         let inference = ctx.inference()?;
         let model = inference.language_model(model.as_deref(), None)?;
         let request = if messages.is_some() { chat(&model, &body)? } else { body.clone() };
-        let (json, room) = inference.tokenize(&model, request).await?;
-        Ok(HttpResponse::text(StatusCode::OK, "application/json", json).holding(room))
+        let (json, reservation) = inference.tokenize(&model, request).await?;
+        Ok(HttpResponse::text(StatusCode::OK, "application/json", json).holding(reservation))
     })
 }
 

@@ -41,7 +41,7 @@ pub(super) fn last_event_id(headers: &HeaderMap) -> &str {
 }
 
 /// `GET /v1/predictions/{id}/events`.
-pub(super) async fn answer(service: JobService, id: JobId, last: &str) -> Result<HttpResponse, Rejection> {
+pub(super) async fn handle(service: JobService, id: JobId, last: &str) -> Result<HttpResponse, Rejection> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.';
     if !last.bytes().all(is_valid) {
         return Err(Rejection::bad_request("Last-Event-ID is not that of an event of this job"));

@@ -46,7 +46,7 @@ pub fn answer<'a>(
         let response = match (request, action) {
             // Clients get streams. Only gateways request the individual chunks.
             (Some(JobRequest::Changes(_)), _) => {
-                feed::answer(service, events::last_event_id(&ctx.head.headers))
+                feed::handle(service, events::last_event_id(&ctx.head.headers))
             }
             (Some(JobRequest::FileContent(file @ FileId { of_batch: Some(_), .. }, None)), _) => {
                 results::stream_file(service, file).await
@@ -54,7 +54,7 @@ pub fn answer<'a>(
             (Some(request), _) => service.call(request).await,
             (None, JobAction::Events) => {
                 let id = id(request::name_in(&ctx.head.uri))?;
-                events::answer(service, id, events::last_event_id(&ctx.head.headers)).await
+                events::handle(service, id, events::last_event_id(&ctx.head.headers)).await
             }
             (None, JobAction::Create) => submit::create(ctx, &service, target).await,
             (None, JobAction::CreateFile) => files::create(ctx, service.local()?).await,

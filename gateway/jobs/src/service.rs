@@ -73,7 +73,7 @@ impl JobService {
         self.shared().auth.may(&self.caller, Permission::Infer, None)?;
         if let Some(id) = request.id().filter(|id| Some(id.member) != self.own() && !self.is_forwarded) {
             return match remote::forward(self, id.member, &request).await {
-                Err(offline_error) => match replicas::answer(self, &request, id, offline_error).await {
+                Err(offline_error) => match replicas::handle(self, &request, id, offline_error).await {
                     Err(offline_error) => {
                         remote::forward_to_replacement(self, &request, id.member).await.ok_or(offline_error)
                     }
@@ -243,8 +243,8 @@ pub(super) fn document(
     answer: Option<&lineside_jobs::Answer>,
 ) -> Result<HttpResponse, Rejection> {
     let document = Prediction::of(job, answer).json().get().to_owned();
-    let room = service.shared().bodies.reserve(document.len())?;
-    let response = HttpResponse::text(StatusCode::OK, "application/json", document).holding(room);
+    let reservation = service.shared().bodies.reserve(document.len())?;
+    let response = HttpResponse::text(StatusCode::OK, "application/json", document).holding(reservation);
     Ok(HttpResponse { compress: true, ..response })
 }
 
@@ -271,14 +271,14 @@ pub(super) fn stored_response(
     answer: lineside_jobs::Answer,
 ) -> Result<HttpResponse, Rejection> {
     let lineside_jobs::Answer { status, headers, body } = answer;
-    let room = shared.bodies.reserve(body.len())?;
+    let reservation = shared.bodies.reserve(body.len())?;
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = headers.into_iter().filter(|(name, _)| name != lineside_brokers::MODEL_IDENTITY);
     let headers = headers.filter_map(|(name, value)| {
         Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
     });
     let headers = headers.collect();
-    Ok(HttpResponse { headers, compress: true, ..HttpResponse::text(status, "", body).holding(room) })
+    Ok(HttpResponse { headers, compress: true, ..HttpResponse::text(status, "", body).holding(reservation) })
 }
 
 /// Returns the job, if the caller may see it.

@@ -70,7 +70,7 @@ impl AsyncRequest {
             let headers = JobHeaders::of(&ctx.head.headers)?;
             let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
             let _key_guard = lock_key(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
-            let (body, _room) = ctx.body().await?;
+            let (body, _reservation) = ctx.body().await?;
             let json_length = headers::json_length(&ctx.head.headers, body.len())?;
             let json = body.slice(..json_length.unwrap_or(body.len()));
             let probe = worker_pool::run(json.len(), move || Probe::of(&json).into_owned()).await;
@@ -181,7 +181,7 @@ pub(super) async fn create(
     service.local()?;
     let wait = Preference::of(&ctx.head.headers).wait.unwrap_or_default();
     let headers = JobHeaders::of(&ctx.head.headers)?;
-    let (body, _room) = ctx.json().await?;
+    let (body, _reservation) = ctx.json().await?;
     submit(service, &body, headers, wait, target).await
 }
 
@@ -204,7 +204,7 @@ pub(super) async fn submit(
     let key = body_key.or(headers.idempotency_key);
     let _key_guard = lock_key(caller, jobs, key.as_deref())?;
     let uploaded = uploaded_image(service, &create).await?;
-    let _image_room =
+    let _image_reservation =
         uploaded.as_ref().map(|image| service.shared().bodies.reserve(image.len())).transpose()?;
     let scope = Scope::of(&service.gateway, caller).local_only(mark::in_body(json));
     let mut spec = create.to_spec(&scope, target, uploaded)?;

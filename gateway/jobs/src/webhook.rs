@@ -263,7 +263,7 @@ async fn post(
         body = read().await?;
         permit
     };
-    let _room = shared.bodies.reserve(body.len()).map_err(|fault| fault.message)?;
+    let _reservation = shared.bodies.reserve(body.len()).map_err(|fault| fault.message)?;
     let id = message_id(notice);
     let timestamp = now() / 1000;
     let config = jobs.config.load_full();

@@ -25,7 +25,7 @@ use super::merge::merge;
 const FILE: &str = "settings.toml";
 
 /// The previous settings, which are retained until the new ones are confirmed.
-const BEFORE_FILE: &str = "settings.toml.before";
+const PREVIOUS_FILE: &str = "settings.toml.before";
 
 /// The most recently replaced settings, for operators' reference.
 const OLD_FILE: &str = "settings.toml.old";
@@ -116,7 +116,7 @@ impl PushedSettings {
     /// # Errors
     /// A write fails. The old settings are then still in place.
     pub fn replace(&self, text: &[u8]) -> io::Result<()> {
-        let before = self.directory.join(BEFORE_FILE);
+        let before = self.directory.join(PREVIOUS_FILE);
         if !disk::is_there(&before)? {
             // An empty file means that there were no pushed settings.
             write(&before, &self.read()?.unwrap_or_default())?;
@@ -131,7 +131,7 @@ impl PushedSettings {
 
     /// Whether there are new settings that are not yet confirmed.
     pub fn is_new(&self) -> bool {
-        disk::is_there(&self.directory.join(BEFORE_FILE)).unwrap_or_default()
+        disk::is_there(&self.directory.join(PREVIOUS_FILE)).unwrap_or_default()
     }
 
     /// Makes the next start a trial.
@@ -176,7 +176,7 @@ impl PushedSettings {
     /// A file operation fails.
     pub fn keep(&self) -> io::Result<()> {
         remove(&self.directory.join(TRIAL_FILE))?;
-        match fs::rename(self.directory.join(BEFORE_FILE), self.directory.join(OLD_FILE)) {
+        match fs::rename(self.directory.join(PREVIOUS_FILE), self.directory.join(OLD_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -187,7 +187,7 @@ impl PushedSettings {
     /// # Errors
     /// A file operation fails.
     pub fn take_back(&self) -> io::Result<()> {
-        let before = self.directory.join(BEFORE_FILE);
+        let before = self.directory.join(PREVIOUS_FILE);
         match disk::read(&before, SETTINGS_BYTES_MAX)? {
             None => {}
             Some(text) if text.is_empty() => remove(&self.file())?,

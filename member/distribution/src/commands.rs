@@ -32,7 +32,7 @@ impl Commands<'_> {
         version: ModelVersion,
         manifest: ContentHash,
     ) -> Result<(), Fault> {
-        self.check_room(name, version)?;
+        self.check_capacity(name, version)?;
         let author = self.author(name);
         self.desired.change(name, ModelAction::Push, author).put(version, manifest);
         Ok(())
@@ -55,7 +55,7 @@ impl Commands<'_> {
             };
             return Err(Fault::new(FaultCode::ModelNotFound, text));
         };
-        self.check_room(name, highest)?;
+        self.check_capacity(name, highest)?;
         let (action, state) = if *restore {
             (ModelAction::Restore, VersionState::Active)
         } else {
@@ -90,7 +90,7 @@ impl Commands<'_> {
         broken: &BTreeSet<ModelVersion>,
     ) -> Result<RollbackResult, Fault> {
         let target = self.target(name, to, broken)?;
-        self.check_room(name, target)?;
+        self.check_capacity(name, target)?;
         let is_active = |version: &ModelVersion| self.desired.state(name, *version) == VersionState::Active;
         let above = self.all_versions(name).into_iter().filter(|version| target < *version).filter(is_active);
         let above: Vec<_> = above.map(|version| (version, self.content(name, version))).collect();
@@ -201,7 +201,7 @@ impl Commands<'_> {
         Author { now_ms, ..self.author }
     }
 
-    fn check_room(&self, name: &ModelName, version: ModelVersion) -> Result<(), Fault> {
+    fn check_capacity(&self, name: &ModelName, version: ModelVersion) -> Result<(), Fault> {
         if self.desired.has_room(name, version) {
             return Ok(());
         }

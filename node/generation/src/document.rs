@@ -98,6 +98,7 @@ struct NamedSchema {
     schema: Option<Box<RawValue>>,
 }
 
+/// A raw prompt: text or token ids.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Given {

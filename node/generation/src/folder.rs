@@ -98,6 +98,7 @@ impl TokenizerConfig {
     }
 }
 
+/// A special token in the tokenizer's configuration: its text, or an object that holds the text.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Mark {

@@ -363,13 +363,13 @@ impl Generator {
     ) -> Result<impl Future<Output = Result<Vec<u8>, Fault>> + use<>, Fault> {
         let (responder, response) = oneshot::channel();
         self.enqueue(Work::Tokenize(request, responder))?;
-        Ok(async { response.await.unwrap_or_else(|_| Err(gone())) })
+        Ok(async { response.await.unwrap_or_else(|_| Err(model_unloaded())) })
     }
 
     fn enqueue(&self, work: Work) -> Result<(), Fault> {
         self.work.try_send(work).map_err(|error| match error {
             TrySendError::Full(_) => busy(),
-            TrySendError::Disconnected(_) => gone(),
+            TrySendError::Disconnected(_) => model_unloaded(),
         })
     }
 
@@ -439,7 +439,7 @@ impl Generation {
     /// The generation failed before its end.
     pub async fn finish(mut self) -> Result<GenerationResult, Fault> {
         while self.tokens.recv().await.is_some() {}
-        self.end.await.unwrap_or_else(|_| Err(gone()))
+        self.end.await.unwrap_or_else(|_| Err(model_unloaded()))
     }
 }
 
@@ -447,6 +447,6 @@ fn busy() -> Fault {
     Fault::new(FaultCode::Busy, "too many generations are queued here").retry_after_ms(1000)
 }
 
-fn gone() -> Fault {
+fn model_unloaded() -> Fault {
     Fault::new(FaultCode::ModelUnavailable, "the model has been unloaded")
 }

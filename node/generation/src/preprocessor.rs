@@ -19,7 +19,7 @@ use crate::{
     constraint::{Constraint, Constraints, Grammar, ResponseFormat},
     conversation::{Encoded, Encoder},
     document::{self, Document, Options},
-    gone,
+    model_unloaded,
     reasoning::{Position, ReasoningSplitter, ReasoningSyntax},
     request::{
         Ending, GenerateRequest, GeneratedToken, GenerationResult, GenerationStart, Prompt, Usage,
@@ -139,7 +139,7 @@ impl Preprocessor {
                     line: Arc::clone(load.line()),
                 };
                 if let Err(error) = self.submissions.send(Submission { slot_request, state }) {
-                    drop(error.into_inner().state.outcome.send(Err(gone())));
+                    drop(error.into_inner().state.outcome.send(Err(model_unloaded())));
                 }
             }
             Ok(Preprocessed::Finished(finished)) => drop(outcome.send(Ok(finished))),
@@ -174,7 +174,7 @@ impl Preprocessor {
             )));
         }
         started.get_or_init(|| start);
-        let mut prompt = prompt.ok_or_else(|| retryable_if_resumed(overlong(self.cache.context)))?;
+        let mut prompt = prompt.ok_or_else(|| retryable_if_resumed(context_exceeded(self.cache.context)))?;
         let tokens_max =
             completion_tokens_max(prompt.len(), max_tokens, self.cache).map_err(retryable_if_resumed)?;
         let completion_max = tokens_max.checked_sub(begun.tokens.len()).ok_or_else(|| {
@@ -339,7 +339,7 @@ impl Preprocessor {
     }
 }
 
-fn overlong(context: usize) -> Fault {
+fn context_exceeded(context: usize) -> Fault {
     invalid(format!(
         "the prompt has more than {context} tokens, and the model's context ends at {context}: shorten it"
     ))

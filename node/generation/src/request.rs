@@ -305,8 +305,8 @@ pub(crate) fn completion_tokens_max(
     if prompt == 0 {
         return Err(invalid("the prompt is empty"));
     }
-    let room = context.saturating_sub(prompt);
-    if room == 0 {
+    let remaining = context.saturating_sub(prompt);
+    if remaining == 0 {
         return Err(invalid(format!(
             "the prompt has {prompt} tokens, and the model's context ends at {context}: shorten it"
         )));
@@ -314,7 +314,7 @@ pub(crate) fn completion_tokens_max(
     // Most callers set no limit, and a model that repeats itself would otherwise take the whole KV cache.
     let half = cache.layout(cache.tokens / 2).slot_tokens;
     let default = half.saturating_sub(prompt).max(cache.usual().slot_tokens.div_ceil(2));
-    Ok(max_tokens.unwrap_or(default).min(room))
+    Ok(max_tokens.unwrap_or(default).min(remaining))
 }
 
 pub(crate) fn invalid(text: impl Into<String>) -> Fault {

@@ -43,7 +43,7 @@ const PREFILL_MIN: usize = 2;
 const DEFAULT_PRIORITY: u8 = 128;
 
 /// One in this many chunks goes to the oldest prompt. The others go to the prompt with the fewest tokens left.
-const OLDEST_EVERY: u64 = 4;
+const OLDEST_CHUNK_PERIOD: u64 = 4;
 
 /// The scheduler's limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,7 +201,7 @@ impl Schedule {
 
     /// Changes the layout for the next queued request, if it needs another one and the running requests allow it.
     #[must_use]
-    pub(crate) fn make_room(&mut self) -> Option<Resize> {
+    pub(crate) fn resize_for_next(&mut self) -> Option<Resize> {
         let next = &self.waiting[self.next_in_turn()?];
         let needed = self.running().map(|request| request.reserved).fold(next.reserved, usize::max);
         // The prefixes in free slots are truncated only if their length leaves too few slots.
@@ -242,7 +242,7 @@ impl Schedule {
         let prefilling =
             self.slots.iter().enumerate().skip(self.decoding).filter(|(_, slot)| slot.request.is_some());
         self.chunks += 1;
-        let slot = if self.chunks.is_multiple_of(OLDEST_EVERY) {
+        let slot = if self.chunks.is_multiple_of(OLDEST_CHUNK_PERIOD) {
             prefilling.min_by_key(|(_, slot)| slot.admitted_at)
         } else {
             prefilling.min_by_key(|(_, slot)| (slot.tokens.len() - slot.cached, slot.admitted_at))

@@ -87,9 +87,9 @@ impl Worker {
         let mut keep_alive_at = Instant::now();
         while self.receive_submissions() {
             self.drop_abandoned();
-            self.give_way();
+            self.yield_to_inspection();
             self.prefill();
-            self.give_way();
+            self.yield_to_inspection();
             self.step();
             // Grow the running requests' reservations before new requests take the space.
             self.grow();
@@ -159,7 +159,7 @@ impl Worker {
     }
 
     /// Pauses while a part is inspected, even on a single core, since the decoder uses all cores.
-    fn give_way(&mut self) {
+    fn yield_to_inspection(&mut self) {
         if let Some(RequestState { line, .. }) = self.active.values().next() {
             line.give_way(|_| false);
             self.schedule.expect_part(line.expects_part());
@@ -196,7 +196,7 @@ impl Worker {
 
     /// Prefills a chunk of one prompt.
     fn prefill(&mut self) {
-        if let Some(resize) = self.schedule.make_room() {
+        if let Some(resize) = self.schedule.resize_for_next() {
             self.decoder.resize(&resize);
         }
         let Some(chunk) = self.schedule.next_chunk() else { return };

@@ -31,17 +31,17 @@ fn chat(question: &str) -> Prompt {
     }
 }
 
-fn ask(model: &Generator, prompt: Prompt, max_tokens: usize) -> Generation {
+fn generate(model: &Generator, prompt: Prompt, max_tokens: usize) -> Generation {
     let request = GenerateRequest { prompt, max_tokens: Some(max_tokens), ..GenerateRequest::default() };
     model.generate(request).unwrap()
 }
 
-async fn all(mut answer: Generation) -> (Vec<GeneratedToken>, GenerationResult) {
+async fn collect_tokens(mut generation: Generation) -> (Vec<GeneratedToken>, GenerationResult) {
     let mut tokens = Vec::new();
-    while let Some(token) = answer.next().await {
+    while let Some(token) = generation.next().await {
         tokens.push(token);
     }
-    (tokens, answer.finish().await.unwrap())
+    (tokens, generation.finish().await.unwrap())
 }
 
 /// The greedy completion of this prompt in Python's ONNX Runtime. No token is a near tie: the runner-up is at least 1.0
@@ -56,7 +56,7 @@ async fn the_tokens_are_those_of_a_reference_run() {
     let prompt = Prompt::Text("1. 1\n2. 2\n3. 3\n4. 4\n".to_owned());
     let request =
         GenerateRequest { prompt, max_tokens: Some(24), logprobs: Some(2), ..GenerateRequest::default() };
-    let (tokens, finished) = all(model.generate(request).unwrap()).await;
+    let (tokens, finished) = collect_tokens(model.generate(request).unwrap()).await;
     assert_eq!(tokens.iter().map(|token| token.token).collect::<Vec<_>>(), REFERENCE_TOKENS);
     let text: String = tokens.iter().map(|token| token.text.as_str()).collect();
     assert_eq!(text + &finished.text, "5. 5\n6. 6\n7. 7\n8. 8\n9. 9");
@@ -77,7 +77,7 @@ async fn a_completion_is_bit_identical_regardless_of_other_requests() {
         "Say hello.".to_owned(),
         "Count from one to ten.".to_owned(),
     ];
-    let ask = |model: &Generator, question: &str| {
+    let generate = |model: &Generator, question: &str| {
         let prompt = chat(question);
         let request =
             GenerateRequest { prompt, max_tokens: Some(24), logprobs: Some(5), ..GenerateRequest::default() };
@@ -86,16 +86,16 @@ async fn a_completion_is_bit_identical_regardless_of_other_requests() {
     // Each request joins while the earlier ones decode, so its prompt is prefilled in small chunks.
     let mut together = Vec::new();
     for question in &questions {
-        let mut answer = ask(model, question);
-        together.push((answer.next().await.unwrap(), answer));
+        let mut generation = generate(model, question);
+        together.push((generation.next().await.unwrap(), generation));
     }
     let mut written = Vec::new();
-    for (first, answer) in together {
-        written.push([vec![first], all(answer).await.0].concat());
+    for (first, generation) in together {
+        written.push([vec![first], collect_tokens(generation).await.0].concat());
     }
     for (question, written) in questions.iter().zip(written) {
         for how in ["read whole", "kept from before"] {
-            assert_eq!(all(ask(&alone, question)).await.0, written, "{question}, {how}");
+            assert_eq!(collect_tokens(generate(&alone, question)).await.0, written, "{question}, {how}");
         }
     }
 }
@@ -118,10 +118,10 @@ async fn a_completion_is_bit_identical_when_inspections_preempt_it() {
         }
     };
     let preempted = tokio::select! {
-        (tokens, _) = all(model.generate_counted(request(), running.clone()).unwrap()) => tokens,
+        (tokens, _) = collect_tokens(model.generate_counted(request(), running.clone()).unwrap()) => tokens,
         () = parts => unreachable!(),
     };
-    assert_eq!(preempted, all(self::model().generate(request()).unwrap()).await.0);
+    assert_eq!(preempted, collect_tokens(self::model().generate(request()).unwrap()).await.0);
 }
 
 #[tokio::test]
@@ -129,16 +129,19 @@ async fn a_completion_is_bit_identical_when_inspections_preempt_it() {
 async fn the_next_turn_of_a_conversation_reuses_the_kv_cache() {
     let model = model();
     let first = "How warm may the gearbox of the third press become before somebody has to look at it?";
-    let (answer, finished) = all(ask(model, chat(first), 12)).await;
-    let answer: String = answer.iter().map(|token| token.text.as_str()).collect();
+    let (tokens, finished) = collect_tokens(generate(model, chat(first), 12)).await;
+    let text: String = tokens.iter().map(|token| token.text.as_str()).collect();
     let messages = vec![
         ChatMessage::new("user", first),
-        ChatMessage::new("assistant", answer + &finished.text),
+        ChatMessage::new("assistant", text + &finished.text),
         ChatMessage::new("user", "And the motor?"),
     ];
-    let (_, second) =
-        all(ask(model, Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() }, 4))
-            .await;
+    let (_, second) = collect_tokens(generate(
+        model,
+        Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() },
+        4,
+    ))
+    .await;
     let known = finished.usage.prompt_tokens;
     assert!(second.usage.cached_tokens >= known, "{:?} after {:?}", second.usage, finished.usage);
 }

@@ -85,7 +85,7 @@ pub fn measure(
     batching: &Batching,
 ) -> Result<Measurement, RunError> {
     let warm_result = warm(session, warmup);
-    let unfit = unfit(session.signature());
+    let unfit = unbatchable_reason(session.signature());
     let shapes = match warm_result {
         // The declared shapes rule out batching, even without a successful run.
         Err(_) if unfit.is_some() => return Ok(Measurement { unfit, timings: Vec::new() }),
@@ -143,7 +143,7 @@ fn warm<'a>(session: &mut dyn Session, warmup: &'a Warmup) -> Result<Shapes<'a>,
 }
 
 /// Returns why requests cannot be batched, judging only by the declared shapes.
-fn unfit(signature: &Signature) -> Option<String> {
+fn unbatchable_reason(signature: &Signature) -> Option<String> {
     if signature.inputs.is_empty() {
         return Some("the model has no inputs".to_owned());
     }

@@ -201,9 +201,9 @@ impl Account {
     }
 
     fn try_reserve(&mut self, bytes: u64) -> bool {
-        let has_room = self.try_add(bytes, self.ceiling);
-        self.reserved = if has_room { bytes } else { 0 };
-        has_room
+        let has_capacity = self.try_add(bytes, self.ceiling);
+        self.reserved = if has_capacity { bytes } else { 0 };
+        has_capacity
     }
 
     fn try_allocate(&mut self, bytes: u64) -> bool {
@@ -211,13 +211,13 @@ impl Account {
         // Small blocks are exempt only up to the limit, since a loop can accumulate any number of them.
         let is_exempt = held <= SMALL_RUN_BYTES || (bytes < SMALL_BLOCK_BYTES && held <= self.limit);
         let ceiling = if is_exempt { u64::MAX } else { self.ceiling };
-        let has_room = self.try_add(held.saturating_sub(self.charged()), ceiling);
-        if has_room {
+        let has_capacity = self.try_add(held.saturating_sub(self.charged()), ceiling);
+        if has_capacity {
             self.held = held;
         } else {
             self.needed = Some(held);
         }
-        has_room
+        has_capacity
     }
 
     fn release(&mut self, bytes: u64) {

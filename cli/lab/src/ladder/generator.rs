@@ -107,13 +107,13 @@ impl Run {
 
 /// The schedule of the requests. Pure.
 #[derive(Clone, Copy, Debug)]
-struct Timetable {
+struct RequestSchedule {
     start: Instant,
     rate: u32,
     length: Duration,
 }
 
-impl Timetable {
+impl RequestSchedule {
     fn due(&self, number: u64) -> Instant {
         self.start + Duration::from_secs_f64(number as f64 / f64::from(self.rate))
     }
@@ -133,7 +133,7 @@ impl Timetable {
 
 /// Sends requests at a fixed rate, and waits until all have completed.
 pub(super) async fn run(endpoint: &Endpoint, rate: u32, length: Duration) -> Run {
-    let table = Timetable { start: Instant::now(), rate, length };
+    let table = RequestSchedule { start: Instant::now(), rate, length };
     let template = Inference::sum([0.0; 2], [0.0; 2]).binary();
     let mut run = Run::new(length);
     let mut waiting = VecDeque::new();
@@ -200,8 +200,10 @@ async fn send(
         (Endpoint::Http(_), None) => return (Err("no connection".to_owned()), None),
     };
     match reply {
-        Ok(Ok(ModelReply::Answer { values, .. })) if values == [a[0] + b[0], a[1] + b[1]] => (Ok(()), caller),
-        Ok(Ok(ModelReply::Answer { .. })) => (Err("WRONG".to_owned()), caller),
+        Ok(Ok(ModelReply::Success { values, .. })) if values == [a[0] + b[0], a[1] + b[1]] => {
+            (Ok(()), caller)
+        }
+        Ok(Ok(ModelReply::Success { .. })) => (Err("WRONG".to_owned()), caller),
         Ok(Ok(ModelReply::Fault { code, .. })) => (Err(code), caller),
         Ok(Err(error)) => (Err(format!("LOST: {error:#}")), None),
         Err(_) => (Err("LOST: no response in time".to_owned()), None),
@@ -224,7 +226,7 @@ mod tests {
     #[test]
     fn latency_counts_from_the_scheduled_time() {
         let start = Instant::now();
-        let table = Timetable { start, rate: 1_000, length: Duration::from_secs(1) };
+        let table = RequestSchedule { start, rate: 1_000, length: Duration::from_secs(1) };
         let at = |millis| start + Duration::from_millis(millis);
         assert_eq!(table.since(0, start), Some(start));
         assert_eq!(table.since(5, at(4)), None);

@@ -23,6 +23,7 @@ const COMPLAINTS_MAX: usize = 8;
 /// contain any.
 const NAMES_MAX: usize = 512;
 
+/// The ledger's state, behind its lock.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     /// The totals, without the outcomes of calls in flight.
@@ -75,12 +76,12 @@ impl Book {
             Ended::Wrong { what } => {
                 self.closed.wrong += 1;
                 self.kind(kind).wrong += 1;
-                self.complain("wrong", what);
+                self.record_problem("wrong", what);
             }
             Ended::Twice { what } => {
                 self.closed.duplicates += 1;
                 self.kind(kind).duplicates += 1;
-                self.complain("twice", what);
+                self.record_problem("twice", what);
             }
             Ended::Refused { code, retryable } => {
                 self.kind(kind).refused += 1;
@@ -101,10 +102,10 @@ impl Book {
     fn lose(&mut self, kind: &'static str, what: String) {
         self.closed.lost += 1;
         self.kind(kind).lost += 1;
-        self.complain("lost", what);
+        self.record_problem("lost", what);
     }
 
-    fn complain(&mut self, kind: &'static str, what: String) {
+    fn record_problem(&mut self, kind: &'static str, what: String) {
         let complaints = self.complaints.entry(kind).or_default();
         if complaints.len() < COMPLAINTS_MAX {
             complaints.push(what);

@@ -230,7 +230,7 @@ impl Injector<'_> {
             progress.stage(&how);
             let mut tally = self.load.tally();
             tally.rough_ends += 1;
-            tally.complain(how);
+            tally.record_problem(how);
         }
     }
 

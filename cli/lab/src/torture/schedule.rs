@@ -125,6 +125,7 @@ impl Kind {
     }
 }
 
+/// The members that a kind of fault can target.
 enum Victims {
     Nobody,
     Nodes,

@@ -194,11 +194,11 @@ impl Tally {
     /// Records a typed error that is not allowed.
     pub fn forbid(&mut self, code: &str, what: String) {
         *self.forbidden.entry(code.to_owned()).or_default() += 1;
-        self.complain(what);
+        self.record_problem(what);
     }
 
     /// Keeps a failure message for the report.
-    pub(super) fn complain(&mut self, what: String) {
+    pub(super) fn record_problem(&mut self, what: String) {
         if self.complaints.len() < COMPLAINTS_MAX {
             self.complaints.push(what);
         }

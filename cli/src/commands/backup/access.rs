@@ -24,15 +24,15 @@ pub(super) fn passphrase(
         let what = format!("cannot use the passphrase in {}", file.display());
         return read_passphrase(file).or_fail(Exit::Config, what, "write it to a file with mode 0600");
     }
-    let ask = |prompt: &str| {
+    let read_hidden = |prompt: &str| {
         rpassword::prompt_password(prompt).map(Zeroizing::new).or_fail(
             Exit::Failure,
             "the backups' passphrase is needed, and cannot be prompted for",
             "write it to a file with mode 0600, and name that with --passphrase-file",
         )
     };
-    let typed = ask("Passphrase of the backups: ")?;
-    if is_new() && *typed != *ask("Repeat it: ")? {
+    let typed = read_hidden("Passphrase of the backups: ")?;
+    if is_new() && *typed != *read_hidden("Repeat it: ")? {
         return Err(Failure::new(Exit::Failure, "no backup was made", "the two entries differ", "try again"));
     }
     Ok(typed)

@@ -23,7 +23,7 @@ use crate::{
 
 const NOTHING_RESTORED: &str = "nothing was restored";
 
-const OLD_MACHINE: &str = "warning: keep the old machine off. It stops its stations only when it reaches another \
+const OLD_MACHINE_WARNING: &str = "warning: keep the old machine off. It stops its stations only when it reaches another \
     member. Until then, only the check for a second writer protects the PLC.";
 
 /// `lineside restore`.
@@ -118,7 +118,7 @@ impl RestoreArgs {
         for note in other_notes(backup, &gaps).chain(notes) {
             output::note(format_args!("note: {note}"));
         }
-        output::note(OLD_MACHINE);
+        output::note(OLD_MACHINE_WARNING);
         let command = if identity.role == Role::Gateway { "gateway" } else { "up" };
         output::note(format_args!(
             "to start it: lineside {command}{}, or its service",

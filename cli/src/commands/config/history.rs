@@ -186,7 +186,7 @@ fn describe_changes(last: &SettingsRevision, all: &[SettingsRevision]) -> Vec<St
 
 /// Fetches the revisions from every live member, since one that joined late lacks those that were superseded earlier.
 pub(in crate::commands) async fn fetch(client: &Client, rows: &[MemberRow]) -> History {
-    let ask = async |row: &MemberRow| {
+    let query = async |row: &MemberRow| {
         let current = client
             .ask_member::<_, SettingsResult>(row.node, method::MEMBER_SETTINGS, &SettingsParams::LIST)
             .await;
@@ -196,7 +196,7 @@ pub(in crate::commands) async fn fetch(client: &Client, rows: &[MemberRow]) -> H
         current.into_iter().flat_map(|result| result.revisions).chain(superseded(client, row).await)
     };
     let responses =
-        join_all(rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive)).map(ask)).await;
+        join_all(rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive)).map(query)).await;
     let (identity, mut all) = (client.credentials().identity(), History::new());
     for revision in responses.into_iter().flatten() {
         if all.get(&revision.header.id).is_none_or(|(_, signer)| signer.is_none()) {

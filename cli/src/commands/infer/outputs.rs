@@ -16,7 +16,7 @@ const SHOWN_MAX: usize = 16;
 /// Returns the response as one JSON object, with elements flattened in row-major order. A prediction's fields replace
 /// `outputs`.
 pub(super) fn json(
-    answer: &Answer,
+    response: &Answer,
     prediction: Option<Map<String, Value>>,
     node_name: &str,
     took: Duration,
@@ -30,22 +30,22 @@ pub(super) fn json(
         })
     };
     let mut document = json!({
-        "model": answer.model.as_str(),
-        "version": answer.version,
-        "outputs": answer.outputs().iter().map(output).collect::<Vec<_>>(),
-        "node": answer.node,
+        "model": response.model.as_str(),
+        "version": response.version,
+        "outputs": response.outputs().iter().map(output).collect::<Vec<_>>(),
+        "node": response.node,
         "node_name": node_name,
-        "attempts": answer.attempts,
-        "queue_us": micros(answer.queued),
-        "run_us": micros(answer.ran),
+        "attempts": response.attempts,
+        "queue_us": micros(response.queued),
+        "run_us": micros(response.ran),
         "total_us": micros(took),
     });
     for field in ["source", "reason", "job"] {
-        if let Some(value) = route_parameter(answer, field) {
+        if let Some(value) = route_parameter(response, field) {
             document[field] = value.into();
         }
     }
-    if is_unsure(answer) {
+    if is_unsure(response) {
         document["unsure"] = true.into();
     }
     if let (Some(prediction), Some(fields)) = (prediction, document.as_object_mut()) {
@@ -57,42 +57,42 @@ pub(super) fn json(
 
 /// Returns the response as text: one line per output, or the prediction, then the node and the timings.
 pub(super) fn text(
-    answer: &Answer,
+    response: &Answer,
     prediction: Option<&Map<String, Value>>,
     node_name: &str,
     took: Duration,
 ) -> String {
     let mut lines =
-        prediction.map_or_else(|| answer.outputs().iter().map(line).collect(), super::prediction::lines);
+        prediction.map_or_else(|| response.outputs().iter().map(line).collect(), super::prediction::lines);
     let time = |time: Duration| time_us(micros(time));
     lines.push(format!(
         "{} version {} on {node_name}, attempts {}, queued {}, ran {}, total {}",
-        answer.model,
-        answer.version,
-        answer.attempts,
-        time(answer.queued),
-        time(answer.ran),
+        response.model,
+        response.version,
+        response.attempts,
+        time(response.queued),
+        time(response.ran),
         time(took),
     ));
     if let (Some(source), Some(reason)) =
-        (route_parameter(answer, "source"), route_parameter(answer, "reason"))
+        (route_parameter(response, "source"), route_parameter(response, "reason"))
     {
         lines.push(format!("answered by {source}, reason: {reason}"));
     }
-    if is_unsure(answer) {
+    if is_unsure(response) {
         lines.push("the prediction is unsure".to_owned());
     }
-    lines.extend(route_parameter(answer, "job").map(|job| format!("job {job} asks for a second opinion")));
+    lines.extend(route_parameter(response, "job").map(|job| format!("job {job} asks for a second opinion")));
     lines.join("\n") + "\n"
 }
 
-fn is_unsure(answer: &Answer) -> bool {
-    answer.parameters.contains_key(UNSURE)
+fn is_unsure(response: &Answer) -> bool {
+    response.parameters.contains_key(UNSURE)
 }
 
 /// Returns a parameter that a gateway adds to the response of a model with a route.
-fn route_parameter<'a>(answer: &'a Answer, field: &str) -> Option<&'a str> {
-    match answer.parameters.get(&format!("lineside_{field}"))? {
+fn route_parameter<'a>(response: &'a Answer, field: &str) -> Option<&'a str> {
+    match response.parameters.get(&format!("lineside_{field}"))? {
         Parameter::Text(text) => Some(text),
         _ => None,
     }

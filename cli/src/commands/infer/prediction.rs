@@ -8,8 +8,8 @@ use super::outputs::shortened;
 use crate::exit::{Exit, Failure};
 
 /// Parses the prediction in a response into its fields.
-pub(super) fn read(answer: &Answer) -> Result<Map<String, Value>, Failure> {
-    let blobs = answer.output(Task::PREDICTION).and_then(|output| output.to_blobs()).unwrap_or_default();
+pub(super) fn read(response: &Answer) -> Result<Map<String, Value>, Failure> {
+    let blobs = response.output(Task::PREDICTION).and_then(|output| output.to_blobs()).unwrap_or_default();
     let fields = blobs.first().and_then(|blob| serde_json::from_slice(blob).ok());
     fields.ok_or_else(|| Failure::new(Exit::Failure, "the response contains no prediction", "", ""))
 }

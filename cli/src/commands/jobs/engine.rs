@@ -172,10 +172,11 @@ async fn plan_change(
         let before = before.unwrap_or_else(|| Engine { servers: local.engine.clone(), ..Engine::default() });
         let members = assign_server_numbers(&before.servers, wanted);
         check_members(&rows, &members, &before.servers)?;
-        let may_agree = members.len() == before.servers.len() && replace::may_agree(&before, &rows);
+        let may_reach_quorum =
+            members.len() == before.servers.len() && replace::may_reach_quorum(&before, &rows);
         match replace::check(&before, &members, &rows) {
             Ok(()) => return Ok(Change { rows, before, members }),
-            Err(_) if may_agree && Instant::now() < deadline => {
+            Err(_) if may_reach_quorum && Instant::now() < deadline => {
                 progress.step("the servers have not agreed on the replicas yet");
                 sleep(POLL_INTERVAL).await;
             }

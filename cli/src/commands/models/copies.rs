@@ -34,7 +34,7 @@ pub(super) struct CopiesArgs {
 
 /// The replicas of a version that have the same manifest.
 #[derive(Debug, Serialize)]
-struct Content {
+struct ReplicaSet {
     #[serde(flatten)]
     copy: ModelCopy,
     /// The members that have a replica.
@@ -56,24 +56,24 @@ impl CopiesArgs {
         let Self { name, connect, format: FormatArgs { output } } = self;
         connect.run(async move |client| {
             let list = members(client).await?;
-            let mut contents = contents(&list.members);
-            contents.retain(|content| name.as_ref().is_none_or(|name| content.copy.name == *name));
+            let mut replica_sets = replica_sets(&list.members);
+            replica_sets.retain(|set| name.as_ref().is_none_or(|name| set.copy.name == *name));
             match output {
-                Format::Json => output::json(&contents)?,
-                Format::Table if contents.is_empty() => {
+                Format::Json => output::json(&replica_sets)?,
+                Format::Table if replica_sets.is_empty() => {
                     output::note(
                         "no member distributes a model: `lineside models` lists what each serves locally",
                     );
                 }
-                Format::Table => output::data(table(&contents))?,
+                Format::Table => output::data(table(&replica_sets))?,
             }
             Ok(Exit::Ok)
         })
     }
 }
 
-fn contents(rows: &[MemberRow]) -> Vec<Content> {
-    let mut contents: Vec<Content> = Vec::new();
+fn replica_sets(rows: &[MemberRow]) -> Vec<ReplicaSet> {
+    let mut replica_sets: Vec<ReplicaSet> = Vec::new();
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
     let shared: Vec<(&MemberRow, &SharedModels)> =
         present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?))).collect();
@@ -93,33 +93,32 @@ fn contents(rows: &[MemberRow]) -> Vec<Content> {
             ModelCopy { .. } => "copy",
         };
         let holder = Holder { name: label(rows, row), state };
-        let same = |content: &&mut Content| {
-            (&content.copy.name, content.copy.version, content.copy.manifest)
-                == (&copy.name, copy.version, copy.manifest)
+        let same = |set: &&mut ReplicaSet| {
+            (&set.copy.name, set.copy.version, set.copy.manifest) == (&copy.name, copy.version, copy.manifest)
         };
-        match contents.iter_mut().find(same) {
-            Some(content) => content.members.push(holder),
-            None => contents.push(Content {
+        match replica_sets.iter_mut().find(same) {
+            Some(set) => set.members.push(holder),
+            None => replica_sets.push(ReplicaSet {
                 copy: copy.clone(),
                 members: vec![holder],
                 removed: is_removed(copy),
             }),
         }
     }
-    contents.sort_by(|a, b| (&a.copy.name, a.copy.version).cmp(&(&b.copy.name, b.copy.version)));
-    contents
+    replica_sets.sort_by(|a, b| (&a.copy.name, a.copy.version).cmp(&(&b.copy.name, b.copy.version)));
+    replica_sets
 }
 
 /// Describes which members have or will get the newest version of a model, and why. Empty if no version is distributed.
 pub(super) fn placement(rows: &[MemberRow], name: &ModelName) -> String {
-    let contents = contents(rows);
-    let of_name = contents.iter().filter(|content| content.copy.name == *name && !content.removed);
+    let replica_sets = replica_sets(rows);
+    let of_name = replica_sets.iter().filter(|set| set.copy.name == *name && !set.removed);
     // Between two manifests of one version, members choose the older one, and on a tie the one with the lower hash.
-    let precedence = |content: &&Content| {
-        let copy = &content.copy;
+    let precedence = |set: &&ReplicaSet| {
+        let copy = &set.copy;
         (copy.version, Reverse(copy.changed_ms), Reverse(copy.manifest))
     };
-    let Some(Content { copy, .. }) = of_name.max_by_key(precedence) else {
+    let Some(ReplicaSet { copy, .. }) = of_name.max_by_key(precedence) else {
         return String::new();
     };
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
@@ -161,9 +160,9 @@ pub(super) fn placement(rows: &[MemberRow], name: &ModelName) -> String {
     text
 }
 
-fn table(contents: &[Content]) -> Table {
+fn table(replica_sets: &[ReplicaSet]) -> Table {
     let mut table = Table::new(["MODEL", "VERSION", "SIZE", "CONTENT", "MEMBERS"]).right([2]);
-    for Content { copy, members, removed } in contents {
+    for ReplicaSet { copy, members, removed } in replica_sets {
         let members = members.iter().map(|holder| match holder.state {
             "copy" => holder.name.clone(),
             state => format!("{} ({state})", holder.name),
@@ -268,7 +267,7 @@ mod tests {
     fn each_manifest_has_a_row_with_its_holders() {
         let press = row("press", vec![ModelCopy { by_hand: true, ..copy(1, 1) }, copy(2, 2)]);
         let paint = row("paint", vec![copy(1, 1), ModelCopy { partial: true, ..copy(2, 2) }]);
-        let text = table(&contents(&[press, paint])).to_string();
+        let text = table(&replica_sets(&[press, paint])).to_string();
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[1].contains("2.0 KiB") && lines[1].contains("press (by hand), paint"), "{text}");
         assert!(lines[2].contains("press, paint (copying)"), "{text}");

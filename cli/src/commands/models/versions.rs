@@ -124,7 +124,7 @@ impl RemoveArgs {
             match serving.last() {
                 None if format.output == Format::Json => {}
                 None => output::note(format_args!("no version of {model} serves now")),
-                Some(_) => output::note(format_args!("{}{hint}", who_serves(&rows, &model))),
+                Some(_) => output::note(format_args!("{}{hint}", describe_serving(&rows, &model))),
             }
             Ok(Exit::Ok)
         })
@@ -209,7 +209,7 @@ impl RollbackArgs {
                 return Err(Failure::new(
                     Exit::Failure,
                     format!("the rollback of {model} to version {target} is recorded, and has not taken effect everywhere"),
-                    who_serves(&rows, &model),
+                    describe_serving(&rows, &model),
                     format!(
                         "`lineside models {model}` says why; with node.control = \"explicit\", `lineside models load \
                          {model}` loads it"
@@ -221,7 +221,7 @@ impl RollbackArgs {
             match format.output {
                 Format::Json => output::json(&result)?,
                 Format::Table => {
-                    output::note(who_serves(&rows, &model));
+                    output::note(describe_serving(&rows, &model));
                     // Skip failed versions and canaries, which the suggested undo would promote.
                     let served = listed(&before, &model).filter(|(_, own)| own.takes_requests() && own.is_stable());
                     if let Some(newest) = served.map(|(_, own)| own.version).filter(|it| withdrawn.contains(it)).max() {
@@ -423,7 +423,7 @@ fn serves_any(rows: &[MemberRow], name: &ModelName, versions: &BTreeSet<ModelVer
 }
 
 /// Describes in a sentence which versions of a model serve on which members.
-pub(crate) fn who_serves(rows: &[MemberRow], name: &ModelName) -> String {
+pub(crate) fn describe_serving(rows: &[MemberRow], name: &ModelName) -> String {
     let versions: BTreeSet<_> = serving(rows, name).map(|(_, version)| version).collect();
     let parts = versions.iter().rev().map(|version| {
         let serving = serving(rows, name).filter(|(_, own)| own == version);

@@ -25,14 +25,14 @@ pub(super) async fn stream_body(
     length: usize,
 ) -> Result<(Bytes, Reservation, Option<Box<HeadStart>>), Rejection> {
     let Ok(Some(json_bytes @ ..=JSON_BYTES_MAX)) = headers::json_length(&ctx.head.headers, length) else {
-        return ctx.body().await.map(|(body, room)| (body, room, None));
+        return ctx.body().await.map(|(body, reservation)| (body, reservation, None));
     };
     let gateway = ctx.gateway;
     let streamed = ctx.stream_body(json_bytes, |_, json| {
         let (request, ..) = decode(gateway, target, json, placeholder(json_bytes..length)?)?.into_parts();
         Some(Preview::new(request, length - json_bytes))
     });
-    streamed.await.map(|(body, room, head_start)| (body.into_bytes(), room, head_start))
+    streamed.await.map(|(body, reservation, head_start)| (body.into_bytes(), reservation, head_start))
 }
 
 fn decode(gateway: &Gateway, target: &Target<'_>, json: &[u8], binary: Bytes) -> Option<InferRequest> {

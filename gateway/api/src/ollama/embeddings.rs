@@ -60,11 +60,11 @@ pub struct Embedding {
 
 pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let started_at = Instant::now();
-    let (body, room) = ctx.json().await?;
+    let (body, reservation) = ctx.json().await?;
     let Request { model, input } = read(&body)?;
     let input = body.slice_ref(input.get().as_bytes());
     let options = EmbedOptions::read(&[Field::honoured("input")], &body)?;
-    let vectors = Vectors::of(ctx.inference()?, room, &model, input, options).await?;
+    let vectors = Vectors::of(ctx.inference()?, reservation, &model, input, options).await?;
     let (embeddings, tokens) = vectors.numbers()?;
     let total_duration = u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let response =
@@ -73,14 +73,14 @@ pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, 
 }
 
 pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, room) = ctx.json().await?;
+    let (body, reservation) = ctx.json().await?;
     let OneRequest { model, prompt } = read(&body)?;
     if !prompt.get().starts_with('"') {
         return Err(invalid("prompt must be a string: /api/embed takes several").into());
     }
     let input = body.slice_ref(prompt.get().as_bytes());
     let options = EmbedOptions::read(&[Field::honoured("prompt")], &body)?;
-    let vectors = Vectors::of(ctx.inference()?, room, &model, input, options).await?;
+    let vectors = Vectors::of(ctx.inference()?, reservation, &model, input, options).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
     vectors.respond(&Embedding { embedding })
 }

@@ -21,8 +21,8 @@ use super::{
     response::{Content, End, Failure, Form, Part},
 };
 
-pub(super) async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse, Rejection> {
-    let (body, _room) = ctx.json().await?;
+pub(super) async fn handle(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse, Rejection> {
+    let (body, _reservation) = ctx.json().await?;
     let body = lenient::repair_surrogates(body);
     let mut request = Request::read(&body, form)?;
     if let Some(context) = &mut request.context {

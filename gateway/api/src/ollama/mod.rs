@@ -49,8 +49,8 @@ pub fn answer<'a>(
             ctx.may(permission, None)?;
         }
         match action {
-            OllamaAction::Chat => generation::answer(ctx, Form::Messages).await,
-            OllamaAction::Generate => generation::answer(ctx, Form::Prompt).await,
+            OllamaAction::Chat => generation::handle(ctx, Form::Messages).await,
+            OllamaAction::Generate => generation::handle(ctx, Form::Prompt).await,
             OllamaAction::Embed => embeddings::embed(ctx).await,
             OllamaAction::EmbedOne => embeddings::embed_one(ctx).await,
             OllamaAction::Tags => Ok(models::list(ctx, false)),

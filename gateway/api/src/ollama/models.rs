@@ -167,7 +167,7 @@ pub(super) fn list(ctx: &RequestContext<'_>, only_loaded: bool) -> HttpResponse 
 }
 
 pub(super) async fn show(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, _room) = ctx.json().await?;
+    let (body, _reservation) = ctx.json().await?;
     let ShowRequest { model, name } = read(&body)?;
     // Ollama's CLI sends both fields, one of them empty.
     let tagged_name = [model, name].into_iter().flatten().find(|name| !name.is_empty());

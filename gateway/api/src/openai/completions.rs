@@ -27,7 +27,7 @@ use lineside_gateway_core::{
 use lineside_wire::{Fault, GeneratedItem, wall_clock};
 use serde::Deserialize;
 
-use super::errors::{error_body, naming_prompt};
+use super::errors::{error_body, with_prompt_field};
 use limiter::{Limiter, StartedGeneration};
 use response::Head;
 
@@ -54,22 +54,26 @@ struct StreamOptions {
 /// Handles `POST /v1/chat/completions`.
 pub fn chat<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        answer(ctx, |body| CompletionRequest::chat(body)).await.map_err(naming_prompt(PromptField::Messages))
+        handle(ctx, |body| CompletionRequest::chat(body))
+            .await
+            .map_err(with_prompt_field(PromptField::Messages))
     })
 }
 
 /// Handles `POST /v1/completions`.
 pub fn complete<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        answer(ctx, |body| CompletionRequest::text(body)).await.map_err(naming_prompt(PromptField::Prompt))
+        handle(ctx, |body| CompletionRequest::text(body))
+            .await
+            .map_err(with_prompt_field(PromptField::Prompt))
     })
 }
 
-async fn answer(
+async fn handle(
     ctx: &mut RequestContext<'_>,
     parse: fn(&[u8]) -> Result<CompletionRequest<'_>, Fault>,
 ) -> Result<HttpResponse, Rejection> {
-    let (body, room) = ctx.json().await?;
+    let (body, reservation) = ctx.json().await?;
     let body = repair_surrogates(body);
     let to_fault = |fault| encoding::or_encoding(&body, fault);
     let common: Common<'_> = request::read(&body).map_err(to_fault)?;
@@ -92,7 +96,7 @@ async fn answer(
     let has_usage = common.stream_options.is_some_and(|options| options.include_usage == Some(true));
     // The requests to the nodes own their data, so the body can be freed.
     drop(parsed);
-    drop((body, room));
+    drop((body, reservation));
     let mut requests = requests.into_iter();
     // Start the first generations before responding, so that their errors set the HTTP status.
     let started = requests.by_ref().take(concurrency).map(|request| Arc::clone(&limiter).start(request));

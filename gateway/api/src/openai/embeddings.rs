@@ -68,19 +68,19 @@ enum Encoding {
 /// Handles `POST /v1/embeddings`.
 pub fn embeddings<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, room) = ctx.json().await?;
-        let (request, room) = EmbeddingsRequest::decode(body, room).await?;
-        Ok(request.run(ctx.inference()?, room).await?.into_json_response())
+        let (body, reservation) = ctx.json().await?;
+        let (request, reservation) = EmbeddingsRequest::decode(body, reservation).await?;
+        Ok(request.run(ctx.inference()?, reservation).await?.into_json_response())
     })
 }
 
 impl EmbeddingsRequest {
-    /// Decodes a request, in the worker pool if it is large. `room` is its memory reservation.
+    /// Decodes a request, in the worker pool if it is large. `reservation` is its memory reservation.
     ///
     /// # Errors
     /// The request is invalid.
-    pub async fn decode(json: Bytes, room: Reservation) -> Result<(Self, Reservation), Fault> {
-        worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, room))).await
+    pub async fn decode(json: Bytes, reservation: Reservation) -> Result<(Self, Reservation), Fault> {
+        worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, reservation))).await
     }
 
     /// Decodes everything but the input. Pure.
@@ -108,9 +108,13 @@ impl EmbeddingsRequest {
     ///
     /// # Errors
     /// The model or the input is invalid, or the call fails.
-    pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
+    pub async fn run(
+        self,
+        inference: Inference<'_>,
+        reservation: Reservation,
+    ) -> Result<TaskBody, InferenceError> {
         let Self { model, input, encoding, options } = self;
-        let Vectors { response, items } = Vectors::of(inference, room, &model, input, options).await?;
+        let Vectors { response, items } = Vectors::of(inference, reservation, &model, input, options).await?;
         response.encode(0, move |response| encode_response(response, items, &model, encoding)).await
     }
 }
@@ -148,7 +152,7 @@ impl Vectors {
     /// Computes the embeddings of texts or tokens on a node. `input` is JSON, in any of OpenAI's forms.
     pub(crate) async fn of(
         inference: Inference<'_>,
-        mut room: Reservation,
+        mut reservation: Reservation,
         name: &str,
         input: Bytes,
         options: EmbedOptions,
@@ -157,13 +161,14 @@ impl Vectors {
         let parameters = options.parameters()?;
         let (name, tag) = split_tag(name);
         let model = inference.task_model(name, options.version.as_deref().or(tag), TaskRoute::Embed)?;
-        room.grow(input.len().saturating_mul(input::GROWTH))?;
-        let (input, room) =
-            worker_pool::run(input.len(), move || (input::read(&String::from_utf8_lossy(&input)), room))
-                .await;
+        reservation.grow(input.len().saturating_mul(input::MEMORY_FACTOR))?;
+        let (input, reservation) = worker_pool::run(input.len(), move || {
+            (input::read(&String::from_utf8_lossy(&input)), reservation)
+        })
+        .await;
         let input::Input { name, items, bytes } = input?;
         let input = TaskInput::many(name, items, bytes.into(), parameters);
-        let response = inference.run_task(model, input, room).await?;
+        let response = inference.run_task(model, input, reservation).await?;
         if let Some(normalize) = options.normalize {
             check_normalized(&response, items, normalize).map_err(|fault| response.failed(fault))?;
         }
@@ -244,6 +249,7 @@ impl EmbedOptions {
     /// Reads the options, under the names of any supported server. `own` lists the other fields of the request's
     /// format.
     pub(crate) fn read(own: &[Field], json: &[u8]) -> Result<Self, Fault> {
+        /// The options as the request spells them.
         #[derive(Deserialize)]
         struct Given {
             version: Option<String>,

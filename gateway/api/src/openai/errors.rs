@@ -45,7 +45,7 @@ const KINDS: [&str; 5] =
 const CONTEXT_CODE: &str = "context_length_exceeded";
 
 /// Returns a function that records which `field` of a request holds its prompt.
-pub(super) fn naming_prompt(field: PromptField) -> impl FnOnce(Rejection) -> Rejection {
+pub(super) fn with_prompt_field(field: PromptField) -> impl FnOnce(Rejection) -> Rejection {
     move |mut rejection| {
         rejection.prompt_field = Some(field);
         rejection
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn a_prompt_that_is_too_long_has_the_code_and_words_of_openai() {
         let error = |message: &str| {
-            let rejection = naming_prompt(PromptField::Messages)(invalid(message).into());
+            let rejection = with_prompt_field(PromptField::Messages)(invalid(message).into());
             serde_json::from_slice::<Value>(&error_body(&rejection)).expect("JSON")["error"].take()
         };
         for (message, length) in [

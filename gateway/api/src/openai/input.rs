@@ -12,7 +12,7 @@ const TOKENS_MAX: usize = 65_536;
 
 /// The maximum memory that parsing takes per byte of JSON. A token takes at least two bytes in JSON. It then takes four
 /// in its list, whose capacity may be double its length, and four in the tensor.
-pub(super) const GROWTH: usize = 6;
+pub(super) const MEMORY_FACTOR: usize = 6;
 
 /// The items to embed.
 #[derive(Debug, PartialEq, Eq)]

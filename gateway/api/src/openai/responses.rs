@@ -37,7 +37,7 @@ use lineside_gateway_core::{
 use lineside_wire::wall_clock;
 use tokio::time::Instant;
 
-use super::errors::naming_prompt;
+use super::errors::with_prompt_field;
 use encoder::Encoder;
 use history::CONVERSATION_BYTES_MAX;
 use output::Response;
@@ -52,7 +52,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Creates a response.
 pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, room) = ctx.json().await?;
+        let (body, reservation) = ctx.json().await?;
         let body = repair_surrogates(body);
         let name = request::model(&body).map_err(|fault| encoding::or_encoding(&body, fault))?;
         ctx.may(Permission::Infer, name.as_deref().map(|name| split_tag(name).0))?;
@@ -67,7 +67,7 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         let model = inference.language_model(name.as_deref(), None)?;
         let chat = GenerationRequest::new(&model, &request.options, &request.prompt())?;
         let (echo, is_stream, conversation) = request.into_parts();
-        drop(room);
+        drop(reservation);
         let pending = stores.then(|| PendingTurn::new(shared, owner, conversation)).transpose()?;
         let name = name.unwrap_or_else(|| model.name.as_str().to_owned());
         let response = Response::new(new_request_id().to_str().unwrap_or_default(), name, echo, now());
@@ -75,7 +75,7 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
             .generate(chat)
             .await
             .map_err(Rejection::from)
-            .map_err(naming_prompt(PromptField::Input))?;
+            .map_err(with_prompt_field(PromptField::Input))?;
         let (flight, dropped) = (generation.flight(), generation.dropped());
         let mut encoder = Encoder::new(response, is_stream);
         let response = if is_stream {
@@ -101,13 +101,13 @@ struct PendingTurn {
     owner: TurnOwner,
     conversation: Turn,
     /// A short request can refer to a long conversation, so its body's share of the memory budget does not cover it.
-    _room: Reservation,
+    _reservation: Reservation,
 }
 
 impl PendingTurn {
     fn new(shared: Arc<Shared>, owner: TurnOwner, conversation: Turn) -> Result<Self, Rejection> {
-        let room = shared.bodies.reserve(conversation.bytes())?;
-        Ok(Self { shared, owner, conversation, _room: room })
+        let reservation = shared.bodies.reserve(conversation.bytes())?;
+        Ok(Self { shared, owner, conversation, _reservation: reservation })
     }
 
     /// Stores each output item under its id, and the whole conversation under the response's id. They are evicted

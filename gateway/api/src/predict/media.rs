@@ -13,7 +13,7 @@ pub(super) enum Media<'a> {
 }
 
 /// Content types that do not identify a format. The last is curl's default.
-const UNSPECIFIC: [&str; 3] = ["", "application/octet-stream", "application/x-www-form-urlencoded"];
+const GENERIC_TYPES: [&str; 3] = ["", "application/octet-stream", "application/x-www-form-urlencoded"];
 
 /// The content types that browsers and libraries on Windows send for a CSV file.
 const CSV_ALIASES: [&str; 2] = ["application/vnd.ms-excel", "application/csv"];
@@ -48,7 +48,7 @@ pub(super) fn check<'a>(
         _ if is_image(body) => {
             return Err(unsupported(format!("this model takes no images: send {formats}{example}")));
         }
-        media if UNSPECIFIC.contains(&media) || CSV_ALIASES.contains(&media) => None,
+        media if GENERIC_TYPES.contains(&media) || CSV_ALIASES.contains(&media) => None,
         media if media.ends_with("+json") => Some("application/json"),
         media if media == "application/json" || media.starts_with("text/") => Some(content_type),
         _ => {
@@ -61,7 +61,7 @@ pub(super) fn check<'a>(
 }
 
 fn check_image(media: &str, body: &[u8]) -> Result<Media<'static>, Rejection> {
-    if !UNSPECIFIC.contains(&media) && !media.starts_with("image/") {
+    if !GENERIC_TYPES.contains(&media) && !media.starts_with("image/") {
         return Err(unsupported(
             "the Content-Type is not one of an image: send a JPEG, PNG, BMP or TIFF file as image/jpeg, image/png or \
              application/octet-stream, or as the part `image` of multipart/form-data",

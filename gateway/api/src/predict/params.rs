@@ -58,15 +58,15 @@ pub struct PredictRequest {
 }
 
 impl PredictRequest {
-    /// Decodes the params, in the worker pool if they are large. The reservation `room` covers the params, and then the
+    /// Decodes the params, in the worker pool if they are large. The reservation `reservation` covers the params, and then the
     /// decoded request.
     ///
     /// # Errors
     /// A param is invalid, or the memory budget is exhausted.
-    pub async fn decode(json: Bytes, mut room: Reservation) -> Result<(Self, Reservation), Fault> {
+    pub async fn decode(json: Bytes, mut reservation: Reservation) -> Result<(Self, Reservation), Fault> {
         // Reserve memory for the unescaped string and the decoded image.
-        room.grow(json.len().saturating_mul(2))?;
-        worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, room))).await
+        reservation.grow(json.len().saturating_mul(2))?;
+        worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, reservation))).await
     }
 
     /// Decodes the params. Pure.
@@ -109,7 +109,11 @@ impl PredictRequest {
     ///
     /// # Errors
     /// The model does not take the input, or the call fails.
-    pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
+    pub async fn run(
+        self,
+        inference: Inference<'_>,
+        reservation: Reservation,
+    ) -> Result<TaskBody, InferenceError> {
         let model = inference.task_model(&self.model, self.version.as_deref(), TaskRoute::Predict)?;
         let implied = match model.spec.map(|spec| spec.media) {
             Some(InputMedia::Image) if !self.is_image => {
@@ -123,7 +127,7 @@ impl PredictRequest {
         };
         let content_type = self.content_type.as_deref().unwrap_or(implied);
         let call = PredictCall::new(model, content_type, self.body, self.parameters);
-        call.map_err(|rejection| fault(&rejection))?.run(inference, room, Output::default()).await
+        call.map_err(|rejection| fault(&rejection))?.run(inference, reservation, Output::default()).await
     }
 }
 

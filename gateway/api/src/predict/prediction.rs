@@ -81,24 +81,25 @@ impl PredictCall {
         Ok(Self { model, input: TaskInput::one(name, 1, body, parameters)?, image, texts })
     }
 
-    /// Runs the call. `room` is the body's memory reservation.
+    /// Runs the call. `reservation` is the body's memory reservation.
     pub(super) async fn run(
         self,
         inference: Inference<'_>,
-        mut room: Reservation,
+        mut reservation: Reservation,
         Output { only_verdict, keep_as, warnings }: Output,
     ) -> Result<TaskBody, InferenceError> {
         let Self { model, mut input, image, texts } = self;
         if let Some(body) = texts {
-            let json = encoding::utf8(body, &mut room)?;
-            let (count, kept_room) = worker_pool::run(json.len(), move || (count_texts(&json), room)).await;
-            room = kept_room;
+            let json = encoding::utf8(body, &mut reservation)?;
+            let (count, returned) =
+                worker_pool::run(json.len(), move || (count_texts(&json), reservation)).await;
+            reservation = returned;
             input = input.with_items(count);
         }
         let shared = Arc::clone(inference.shared());
         let kept = keep_as.zip(image);
         let spec = model.spec;
-        let response = inference.run_task(model, input, room).await?;
+        let response = inference.run_task(model, input, reservation).await?;
         response
             .encode(0, move |response| {
                 let (document, verdicts) = document::<Verdicts>(response)?;
@@ -117,11 +118,11 @@ impl PredictCall {
     pub(super) async fn inspect(
         self,
         inference: Inference<'_>,
-        room: Reservation,
+        reservation: Reservation,
         keep_as: Option<(String, String)>,
     ) -> Result<Inspected, InferenceError> {
         let shared = Arc::clone(inference.shared());
-        let mut response = inference.run_task(self.model, self.input, room).await?;
+        let mut response = inference.run_task(self.model, self.input, reservation).await?;
         let summary =
             response.summary.take().ok_or_else(|| response.failed(response.broken(NOT_AN_OBJECT)))?;
         let version = response.version;

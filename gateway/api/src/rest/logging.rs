@@ -160,7 +160,7 @@ pub fn logging<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         })?;
         if ctx.head.method == Method::POST {
             ctx.may(Permission::Logging, None)?;
-            let (body, _room) = ctx.json().await?;
+            let (body, _reservation) = ctx.json().await?;
             let change: LogChange = repository::read(&body)?;
             let directives = change.apply(&log.level()).map_err(Rejection::bad_request)?;
             log.set_level(&directives).map_err(Rejection::bad_request)?;

@@ -61,7 +61,7 @@ pub fn repository_index<'a>(
     ctx: &'a mut RequestContext<'_>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, _room) = ctx.json().await?;
+        let (body, _reservation) = ctx.json().await?;
         let request: IndexRequest = read(&body)?;
         let models = ctx.gateway.models();
         let is_visible = |row: &IndexRow<'_>| ctx.may(Permission::Models, Some(row.name)).is_ok();
@@ -83,12 +83,12 @@ pub fn repository_change<'a>(
     model: &'a str,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, room) = ctx.json().await?;
+        let (body, reservation) = ctx.json().await?;
         let request: ChangeRequest<'_> = read(&body)?;
         for (name, value) in request.parameters.unwrap_or_default().0 {
             check_parameter(change, &name, value).map_err(Rejection::bad_request)?;
         }
-        drop((body, room));
+        drop((body, reservation));
         // An invalid name cannot exist, so it is reported as an unknown model.
         let name: ModelName = model.parse().map_err(|_| unknown_model(model, None))?;
         let _permit = ctx.enter()?;

@@ -32,7 +32,7 @@ pub fn shared_memory<'a>(
                 Ok(HttpResponse::json(StatusCode::OK, &regions.status(region)?))
             }
             (MemoryAction::Register, Some(name)) => {
-                let (body, _room) = ctx.json().await?;
+                let (body, _reservation) = ctx.json().await?;
                 let registration: Registration =
                     serde_json::from_slice(&body).map_err(|error| invalid(format!("the body: {error}")))?;
                 regions.register(name, &registration)?;

@@ -66,12 +66,12 @@ pub(crate) async fn create(
     service: &JobService,
 ) -> Result<HttpResponse, Rejection> {
     let jobs = service.local()?;
-    let (body, _room) = ctx.json().await?;
+    let (body, _reservation) = ctx.json().await?;
     let new: NewBatch = serde_json::from_slice(&body).map_err(|error| {
         encoding::or_encoding(&body, invalid(format!("the body is not a batch: {error}")))
     })?;
     let lines = files::read(service, "input_file_id", &new.input_file_id).await?;
-    let room = ctx.shared().bodies.reserve(input::memory_bytes(&lines))?;
+    let reservation = ctx.shared().bodies.reserve(input::memory_bytes(&lines))?;
     let number = rand::random();
     let scope = Scope::of(service.gateway.as_ref(), &service.caller).local_only(ctx.state.is_local_only);
     let new_jobs = worker_pool::run(lines.len(), move || parse_jobs(&scope, &lines, number)).await?;
@@ -89,7 +89,7 @@ pub(crate) async fn create(
     let store = Arc::clone(jobs);
     // Use a separate task, so that a client that disconnects midway leaves a complete batch rather than half of one.
     let task = ctx.gateway.sockets.spawn(async move {
-        let _room = room;
+        let _reservation = reservation;
         store_batch(&store, new_jobs, document).await
     });
     let to_store_error = |_| StoreError::Broken("this gateway is shutting down".to_owned());

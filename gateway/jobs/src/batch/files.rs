@@ -74,7 +74,7 @@ pub(crate) async fn create(ctx: &mut RequestContext<'_>, jobs: &Jobs) -> Result<
         Rejection::bad_request(format!("the body is not a form (multipart/form-data) with a file: {error}"))
     };
     let boundary = form::boundary(media.unwrap_or_default()).map_err(reject)?;
-    let (body, _room) = ctx.body().await?;
+    let (body, _reservation) = ctx.body().await?;
     let parts = form::parts(&body, &boundary).map_err(reject)?;
     let named = |name: &str| parts.iter().find(|part| part.name == name);
     let is_replicates = named("file").is_none();
@@ -164,9 +164,10 @@ pub(crate) async fn content(
         return results::chunk(service, jobs, batch.id, result_file, cursor).await;
     }
     let document = find_document(service, Kind::File, id).await?;
-    let room = service.shared().bodies.reserve(usize::try_from(document.bytes).unwrap_or(usize::MAX))?;
+    let reservation =
+        service.shared().bodies.reserve(usize::try_from(document.bytes).unwrap_or(usize::MAX))?;
     let body = jobs.store.document_body(id).await.map_err(rejection)?.ok_or_else(gone)?;
-    Ok(HttpResponse::text(StatusCode::OK, "application/octet-stream", body).holding(room))
+    Ok(HttpResponse::text(StatusCode::OK, "application/octet-stream", body).holding(reservation))
 }
 
 /// `DELETE /v1/files/{id}`.

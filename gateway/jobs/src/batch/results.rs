@@ -49,12 +49,12 @@ pub(super) async fn chunk(
     begin: Option<Position>,
 ) -> Result<HttpResponse, Rejection> {
     let (lines, next) = read(jobs, batch, result_file, begin.unwrap_or(Position::LATEST)).await?;
-    let room = service.shared().bodies.reserve(lines.len())?;
+    let reservation = service.shared().bodies.reserve(lines.len())?;
     let cursor =
         |next: Position| (CURSOR, HeaderValue::try_from(next.to_string()).expect("numbers are ASCII"));
     Ok(HttpResponse {
         headers: next.map(cursor).into_iter().collect(),
-        ..HttpResponse::text(StatusCode::OK, "application/octet-stream", lines).holding(room)
+        ..HttpResponse::text(StatusCode::OK, "application/octet-stream", lines).holding(reservation)
     })
 }
 
@@ -178,8 +178,8 @@ impl Reader {
             return Err(format!("a chunk of the results cannot be read: {}", chunk.status).into());
         }
         let chunk = chunk.body;
-        let room = self.service.shared().bodies.reserve(chunk.len()).map_err(|fault| fault.message)?;
-        let held = Pieces::new(chunk, Vec::new()).holding(room).next_piece();
+        let reservation = self.service.shared().bodies.reserve(chunk.len()).map_err(|fault| fault.message)?;
+        let held = Pieces::new(chunk, Vec::new()).holding(reservation).next_piece();
         Ok(Frame::data(held.unwrap_or_default()))
     }
 }

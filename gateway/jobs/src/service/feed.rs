@@ -227,7 +227,7 @@ async fn poll_member(service: &JobService, member: NodeId, request: JobRequest) 
 }
 
 /// `GET /v1/predictions/events`.
-pub(crate) fn answer(service: JobService, cursor: &str) -> Result<HttpResponse, Rejection> {
+pub(crate) fn handle(service: JobService, cursor: &str) -> Result<HttpResponse, Rejection> {
     let feed = Feed::new(service, cursor)?;
     Ok(HttpResponse::events(stream::unfold(feed, |mut feed| async move {
         let gateway = Arc::clone(&feed.service.gateway);

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a request about a job whose member does not respond, through the member that took the job over, or from the
 /// job's replica. Returns `offline_error` if neither exists.
-pub(super) async fn answer(
+pub(super) async fn handle(
     service: &JobService,
     request: &JobRequest,
     id: JobId,

@@ -93,8 +93,8 @@ impl Queue {
             }
             let entry = paths.take(|path, ids| {
                 let to = Address { server, path };
-                let has_room = open.iter().filter(|(entry, _)| entry.to == to).count() < per_path;
-                let id = if has_room { ids.pop_front()? } else { return None };
+                let has_capacity = open.iter().filter(|(entry, _)| entry.to == to).count() < per_path;
+                let id = if has_capacity { ids.pop_front()? } else { return None };
                 Some((Entry { id, to }, ids.is_empty()))
             })?;
             Some((entry, paths.order.is_empty()))

@@ -23,7 +23,7 @@ const REGULAR_MAX: usize = 32;
 const EXPRESS_MAX: usize = 4;
 
 /// How long after `settle` a file counts as new. A backlog that arrives at once leaves the express lane after that.
-const NEW_FOR: Duration = Duration::from_secs(30);
+const EXPRESS_WINDOW: Duration = Duration::from_secs(30);
 
 /// How long a job without a response holds its slot: another member may have taken it over.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -212,7 +212,7 @@ impl Watch {
     pub(super) fn next(&mut self, now: Instant) -> Option<Candidate> {
         self.slots.retain(|_, (_, since)| now < *since + SLOT_TIMEOUT);
         let count = |lane| self.slots.values().filter(|slot| slot.0 == lane).count();
-        let is_new = |queue_key: &QueueKey| now < queue_key.0 + self.settle + NEW_FOR;
+        let is_new = |queue_key: &QueueKey| now < queue_key.0 + self.settle + EXPRESS_WINDOW;
         let (lane, (changed_at, _, name)) = if self.is_paused {
             return None;
         } else if count(Lane::Regular) < REGULAR_MAX {

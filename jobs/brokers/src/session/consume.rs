@@ -41,27 +41,27 @@ pub(super) async fn run<L: Link>(
     let mut storing = FuturesOrdered::new();
     let mut bytes = 0;
     // While paused: the bytes of the first message that did not fit in the store.
-    let mut room_needed: Option<usize> = None;
-    let mut room_checks = interval(STORE_RETRY_DELAY);
-    room_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut bytes_needed: Option<usize> = None;
+    let mut capacity_checks = interval(STORE_RETRY_DELAY);
+    capacity_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let has_room = storing.len() < STORING_MAX && bytes < STORING_BYTES_MAX;
+        let has_capacity = storing.len() < STORING_MAX && bytes < STORING_BYTES_MAX;
         tokio::select! {
             biased;
             Some((length, (receipt, verdict))) = storing.next() => {
                 bytes -= length;
                 // Pause before requeuing, or the source would redeliver the message at once.
-                if verdict == Acknowledgement::Requeue && room_needed.is_none() {
+                if verdict == Acknowledgement::Requeue && bytes_needed.is_none() {
                     tracing::warn!(broker = state.config.name, "messages stay at their source: the job store is full");
-                    room_needed = Some(length);
-                    room_checks.reset();
+                    bytes_needed = Some(length);
+                    capacity_checks.reset();
                     link.set_paused(true).await?;
                 }
                 link.acknowledge(receipt, verdict).await?;
             }
-            _ = room_checks.tick(), if room_needed.is_some() && storing.is_empty() => {
-                if state.store.check_room(room_needed.unwrap_or_default() as u64).await.is_ok() {
-                    room_needed = None;
+            _ = capacity_checks.tick(), if bytes_needed.is_some() && storing.is_empty() => {
+                if state.store.check_room(bytes_needed.unwrap_or_default() as u64).await.is_ok() {
+                    bytes_needed = None;
                     state.health.problem(PAUSED_PROBLEM, None);
                     link.set_paused(false).await?;
                 }
@@ -69,7 +69,7 @@ pub(super) async fn run<L: Link>(
             // Interrupts a wait for a message that has already begun in the branch below.
             () = state.leaving.cancelled(), if !state.leaving.is_cancelled() => {}
             // A leaving member would hold new messages until it returns, so it leaves them to others.
-            Some(message) = messages.recv(), if has_room && !state.leaving.is_cancelled() => {
+            Some(message) = messages.recv(), if has_capacity && !state.leaving.is_cancelled() => {
                 let length = if let Content::Whole(body) = &message.content { body.len() } else { 0 };
                 bytes += length;
                 storing.push_back(async move { (length, process::<L>(message, unstored, state).await) });

@@ -69,9 +69,9 @@ pub(super) async fn send_stored<L: Link>(
     let (mut poll_at, mut stalled_at) = (Instant::now(), Instant::now());
     loop {
         let is_busy = sending.len() >= SENDING_MAX;
-        let has_room = !is_busy || (sending.len() < STALLED_MAX && bytes.load(Relaxed) < BYTES_MAX);
+        let has_capacity = !is_busy || (sending.len() < STALLED_MAX && bytes.load(Relaxed) < BYTES_MAX);
         let next_poll = if is_busy { poll_at.max(stalled_at) } else { poll_at };
-        if has_room && next_poll <= Instant::now() {
+        if has_capacity && next_poll <= Instant::now() {
             let (notices, pause) = due(&in_flight, state).await;
             for notice in notices {
                 in_flight.insert(notice.id);
@@ -89,7 +89,7 @@ pub(super) async fn send_stored<L: Link>(
                 poll_at = poll_at.min(Instant::now() + RETRY_DELAY);
                 done?;
             }
-            () = sleep_until(next_poll), if has_room => {}
+            () = sleep_until(next_poll), if has_capacity => {}
             // The store has whatever was missed, so one poll covers several changes.
             _ = changes.recv(), if soon < poll_at => {
                 poll_at = soon;
@@ -168,7 +168,7 @@ async fn settle(notice: &Notice, retry_at: Option<UnixMs>, state: &SessionState<
 pub(super) struct UnstoredQueue {
     queue: mpsc::Sender<QueuedResponse>,
     /// The remaining capacity, in bytes.
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 /// An unstored response in the queue.
@@ -177,13 +177,13 @@ pub(super) struct QueuedResponse {
     response: Response,
     /// Dropped after the first attempt.
     first_attempt: oneshot::Sender<()>,
-    room: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl UnstoredQueue {
     pub(super) fn new() -> (Self, mpsc::Receiver<QueuedResponse>) {
         let (queue, queued) = mpsc::channel(UNSTORED_MAX);
-        (Self { queue, room: Arc::new(Semaphore::new(BYTES_MAX)) }, queued)
+        (Self { queue, capacity: Arc::new(Semaphore::new(BYTES_MAX)) }, queued)
     }
 
     /// Queues a response, and waits for its first attempt, but no longer than `within`.
@@ -195,15 +195,15 @@ impl UnstoredQueue {
         state: &SessionState<'_>,
     ) {
         let bytes = response.body.len().clamp(BYTES_MAX / UNSTORED_MAX, BYTES_MAX);
-        let room = Arc::clone(&self.room).acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
         // A folder waits without a timeout: nobody resubmits a file whose error they never saw.
         let within = if state.config.kind == Kind::Folder { Duration::MAX } else { within };
-        let Ok(Ok(room)) = timeout(within, room).await else {
+        let Ok(Ok(permit)) = timeout(within, permit).await else {
             let full = Delivery::Undeliverable("too many responses wait for the broker".to_owned());
             return record_delivery(&full, &to, false, &response, state);
         };
         let (first_attempt, attempted) = oneshot::channel();
-        if self.queue.send(QueuedResponse { to, response, first_attempt, room }).await.is_ok() {
+        if self.queue.send(QueuedResponse { to, response, first_attempt, permit }).await.is_ok() {
             let _may_still_be_in_flight = timeout(within, attempted).await;
         }
     }
@@ -230,7 +230,7 @@ async fn send_with_retries<L: Link>(
     response: QueuedResponse,
     state: &SessionState<'_>,
 ) -> Result<(), LinkError> {
-    let QueuedResponse { to, response, first_attempt, room: _room } = response;
+    let QueuedResponse { to, response, first_attempt, permit: _permit } = response;
     let mut delivery = send(link, &to, &response, state).await?;
     drop(first_attempt);
     let mut attempts = 1;

@@ -82,7 +82,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn with_room_for(jobs_max: u64) -> Self {
+    fn with_capacity(jobs_max: u64) -> Self {
         let home = tempfile::tempdir().unwrap();
         let limits = Limits { jobs_max, free_percent: 0, ..Limits::default() };
         let store = SqliteStore::open(home.path(), NodeId::from_bytes([1; 16]), limits, now()).unwrap();
@@ -183,7 +183,7 @@ fn message(number: u32, id: &str, body: &'static [u8]) -> Message<u32> {
 
 #[tokio::test]
 async fn a_message_whose_acknowledgement_was_lost_is_the_same_job() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     fixture.broker.is_gone.store(true, Ordering::Relaxed);
     fixture.deliver(vec![message(1, "part-7", SUM)], |_| false).await.expect("the connection breaks");
     assert_eq!((fixture.jobs().await, fixture.broker.acknowledged.lock().unwrap().len()), (1, 0));
@@ -200,7 +200,7 @@ async fn a_message_whose_acknowledgement_was_lost_is_the_same_job() {
 
 #[tokio::test]
 async fn a_response_waits_for_a_broker_that_is_down() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     fixture
         .deliver(vec![message(1, "a", SUM)], |broker| !broker.acknowledged.lock().unwrap().is_empty())
         .await;
@@ -222,7 +222,7 @@ async fn a_response_waits_for_a_broker_that_is_down() {
 
 #[tokio::test]
 async fn an_undeliverable_response_holds_up_no_other() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     let jammed = Message { reply_to: Some("jammed".to_owned()), ..message(1, "a", SUM) };
     let messages = vec![jammed, message(2, "b", SUM)];
     fixture.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
@@ -234,7 +234,7 @@ async fn an_undeliverable_response_holds_up_no_other() {
 
 #[tokio::test]
 async fn repeating_a_failed_request_retries_its_job() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     let has_response = |broker: &FakeBroker| !broker.responses.lock().unwrap().is_empty();
     fixture
         .deliver(vec![message(1, "a", SUM)], |broker| !broker.acknowledged.lock().unwrap().is_empty())
@@ -254,7 +254,7 @@ async fn repeating_a_failed_request_retries_its_job() {
 
 #[tokio::test]
 async fn a_job_that_runs_again_is_not_answered_with_its_old_error() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     fixture
         .deliver(vec![message(1, "a", SUM)], |broker| !broker.acknowledged.lock().unwrap().is_empty())
         .await;
@@ -273,7 +273,7 @@ async fn a_job_that_runs_again_is_not_answered_with_its_old_error() {
 
 #[tokio::test]
 async fn an_oversized_response_is_replaced_by_its_location_and_request_id() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     let narrow = Message { reply_to: Some("narrow".to_owned()), ..message(1, "a", b"{\"id\":7}") };
     fixture.deliver(vec![narrow], |broker| !broker.acknowledged.lock().unwrap().is_empty()).await;
     fixture.complete_jobs().await;
@@ -288,7 +288,7 @@ async fn an_oversized_response_is_replaced_by_its_location_and_request_id() {
 
 #[tokio::test]
 async fn a_repeated_message_is_one_job_for_each_state_of_the_model() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     for (identity, jobs) in [(1, 1), (1, 1), (2, 2), (2, 2), (1, 2)] {
         fixture.models.0.store(identity, Ordering::Relaxed);
         let (jobs_before, state) = (fixture.jobs().await, fixture.state());
@@ -304,7 +304,7 @@ async fn a_repeated_message_is_one_job_for_each_state_of_the_model() {
 
 #[tokio::test]
 async fn receivers_that_confirm_nothing_hold_up_no_other() {
-    let fixture = Fixture::with_room_for(100);
+    let fixture = Fixture::with_capacity(100);
     let silent = |number: u32, body| Message {
         reply_to: Some("silent".to_owned()),
         ..message(number, &number.to_string(), body)
@@ -320,7 +320,7 @@ async fn receivers_that_confirm_nothing_hold_up_no_other() {
 
 #[tokio::test]
 async fn an_invalid_message_gets_an_error_and_does_not_hold_up_the_next() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     let messages = vec![message(1, "a", b"hello"), message(2, "b", SUM)];
     fixture.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
     assert_eq!(
@@ -332,7 +332,7 @@ async fn an_invalid_message_gets_an_error_and_does_not_hold_up_the_next() {
 
 #[tokio::test]
 async fn undeliverable_errors_do_not_block_the_next_message() {
-    let fixture = Fixture::with_room_for(10);
+    let fixture = Fixture::with_capacity(10);
     let jammed = |number| Message { reply_to: Some("jammed".to_owned()), ..message(number, "a", b"hello") };
     let messages = (0..40).map(jammed).chain([message(99, "b", SUM)]).collect();
     fixture.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 41).await;
@@ -341,7 +341,7 @@ async fn undeliverable_errors_do_not_block_the_next_message() {
 
 #[tokio::test]
 async fn messages_stay_unacknowledged_while_the_store_is_full() {
-    let fixture = Fixture::with_room_for(1);
+    let fixture = Fixture::with_capacity(1);
     let messages = vec![message(1, "a", SUM), message(2, "b", SUM)];
     let is_full = || fixture.health.status(&fixture.config).problem.is_some();
     fixture.deliver(messages, |broker| is_full() && !broker.acknowledged.lock().unwrap().is_empty()).await;

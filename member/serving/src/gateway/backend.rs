@@ -156,7 +156,7 @@ impl ModelRegistry for ClusterBackend {
             for target in fan_out::serving(self.cluster_state.roster().rows(), &params) {
                 let until = deadline.min(Instant::now() + DESCRIBE_TIMEOUT);
                 if let Some(Ok(model)) =
-                    self.ask_all(&[target], method::MODELS_GET, &params, until).await.pop()
+                    self.call_all(&[target], method::MODELS_GET, &params, until).await.pop()
                 {
                     return Some(model);
                 }
@@ -265,7 +265,8 @@ impl Telemetry for ClusterBackend {
     fn gateway_reports(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayReport)>> {
         Box::pin(async move {
             let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
-            let loads = self.ask_all(&others, lineside_certs::roles::GATEWAY_LOAD, &Empty {}, deadline).await;
+            let loads =
+                self.call_all(&others, lineside_certs::roles::GATEWAY_LOAD, &Empty {}, deadline).await;
             others.iter().zip(loads).filter_map(|(other, load)| Some((other.to.node, load.ok()?))).collect()
         })
     }
@@ -273,7 +274,7 @@ impl Telemetry for ClusterBackend {
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         Box::pin(async move {
             let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
-            let responses = self.ask_all(&others, method::GATEWAY_ACTIVITY, &Empty {}, deadline).await;
+            let responses = self.call_all(&others, method::GATEWAY_ACTIVITY, &Empty {}, deadline).await;
             let mut sum = ActivityResult::default();
             // Gateways of an earlier release reject the method, and are skipped.
             responses.into_iter().flatten().for_each(|one| sum.add(one));
@@ -362,7 +363,7 @@ impl ClusterBackend {
         };
         // Each node applies the whole change, and does not need the list of nodes.
         let one = ChangeParams { nodes: Vec::new(), ..params.clone() };
-        let responses = self.ask_all(&targets, method, &one, deadline).await;
+        let responses = self.call_all(&targets, method, &one, deadline).await;
         let outcomes = targets.iter().zip(&responses);
         let nodes = outcomes.map(|(target, response)| fan_out::outcome(change, &params, target, response));
         let nodes = nodes.chain(unable).collect();
@@ -381,7 +382,7 @@ impl ClusterBackend {
         deadline: Instant,
     ) -> Result<StatisticsResult, Fault> {
         let targets = fan_out::nodes(self.cluster_state.roster().rows());
-        let responses = self.ask_all(&targets, method::MODELS_STATISTICS, &params, deadline).await;
+        let responses = self.call_all(&targets, method::MODELS_STATISTICS, &params, deadline).await;
         let statistics_of_nodes = targets.iter().zip(responses).filter_map(|(target, response)| {
             let reason = match response {
                 Ok(response) => return Some(response),
@@ -453,7 +454,7 @@ impl ClusterBackend {
     }
 
     /// Sends the same call to all `nodes` concurrently, and returns their results in the same order.
-    pub(crate) async fn ask_all<P: Serialize + Clone, R: DeserializeOwned>(
+    pub(crate) async fn call_all<P: Serialize + Clone, R: DeserializeOwned>(
         &self,
         nodes: &[Target],
         method: &'static str,
@@ -463,7 +464,7 @@ impl ClusterBackend {
         let now = Instant::now();
         let left = deadline.saturating_duration_since(now);
         let until = now + left.saturating_sub(RESPONSE_RESERVE.min(left / 4));
-        let ask = async |target: &Target| {
+        let call_node = async |target: &Target| {
             let mut call = Outbound::new(method, params.clone());
             let left = until.saturating_duration_since(now);
             call.context.timeout_us = Some(u64::try_from(left.as_micros()).unwrap_or(u64::MAX));
@@ -475,6 +476,6 @@ impl ClusterBackend {
                 Err(_) => Err(AskError::Late),
             }
         };
-        join_all(nodes.iter().map(ask)).await
+        join_all(nodes.iter().map(call_node)).await
     }
 }

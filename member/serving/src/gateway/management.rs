@@ -84,7 +84,7 @@ impl Management for ClusterBackend {
                 return Ok(page);
             }
             let params = DesiredParams { model: Some(model), after: None };
-            self.ask_distributor(method::MODELS_DESIRED, &params, deadline).await
+            self.call_distributor(method::MODELS_DESIRED, &params, deadline).await
         })
     }
 
@@ -97,7 +97,7 @@ impl Management for ClusterBackend {
         let order = RollbackOrder { name: params.name, to: params.to, by: Some(by) };
         Box::pin(async move {
             let result: RollbackResult =
-                self.ask_distributor(method::MODELS_ROLLBACK, &order, deadline).await?;
+                self.call_distributor(method::MODELS_ROLLBACK, &order, deadline).await?;
             if let Some(stations) = self.stations() {
                 let versions = result.rolled_back.iter().copied().collect();
                 PairChange::Withdrawn(&order.name, &versions).confirm_at(&stations, None).await?;
@@ -120,8 +120,8 @@ impl Management for ClusterBackend {
             let members: Vec<_> = present.map(fan_out::target).collect();
             let (nodes, all) = (fan_out::nodes(roster.rows()), StatisticsParams::default());
             let (resources, statistics) = tokio::join!(
-                self.ask_all::<_, Resources>(&members, roles::MEMBER_RESOURCES, &Empty {}, deadline),
-                self.ask_all::<_, StatisticsResult>(&nodes, method::MODELS_STATISTICS, &all, deadline),
+                self.call_all::<_, Resources>(&members, roles::MEMBER_RESOURCES, &Empty {}, deadline),
+                self.call_all::<_, StatisticsResult>(&nodes, method::MODELS_STATISTICS, &all, deadline),
             );
             // A member of an earlier release reports no resources, but its inferences still count.
             let readings = members.iter().zip(resources).filter_map(|(member, resources)| {
@@ -149,7 +149,7 @@ impl Management for ClusterBackend {
                 .collect();
             let members: Vec<_> = present.iter().copied().map(fan_out::target).collect();
             let all =
-                self.ask_all::<_, Holdings>(&members, roles::MEMBER_HOLDINGS, &Empty {}, deadline).await;
+                self.call_all::<_, Holdings>(&members, roles::MEMBER_HOLDINGS, &Empty {}, deadline).await;
             let machines = present.into_iter().zip(all);
             machines.map(|(row, holdings)| losses(roster.rows(), row, holdings.ok().as_ref(), now)).collect()
         })
@@ -163,7 +163,7 @@ impl ClusterBackend {
     }
 
     /// Calls the member that `lineside models` would call.
-    async fn ask_distributor<P: Serialize + Clone, R: DeserializeOwned>(
+    async fn call_distributor<P: Serialize + Clone, R: DeserializeOwned>(
         &self,
         method: &'static str,
         params: &P,
@@ -178,7 +178,7 @@ impl ClusterBackend {
             let text = "no running member keeps the versions of models: set node.share = true on the nodes";
             return Err(Fault::new(FaultCode::ModelUnavailable, text));
         };
-        match self.ask_all(&[fan_out::target(row)], method, params, deadline).await.pop() {
+        match self.call_all(&[fan_out::target(row)], method, params, deadline).await.pop() {
             Some(Ok(result)) => Ok(result),
             Some(Err(AskError::Refused(fault))) => Err(fault),
             Some(Err(AskError::Late | AskError::Lost(_))) | None => {

@@ -93,7 +93,7 @@ impl Driver {
         let mut running = Running::new();
         let mut settings = self.directory.settings.clone();
         while !closing.is_cancelled() {
-            self.reconcile(&mut running, &self.wanted()).await;
+            self.reconcile(&mut running, &self.desired_stations()).await;
             self.report(&survey.borrow());
             self.directory.cameras.release_idle().await;
             tokio::select! {
@@ -134,7 +134,7 @@ impl Driver {
         others.any(|other| ![0, own_digest].contains(&other.digest))
     }
 
-    fn wanted(&self) -> Vec<StationConfig> {
+    fn desired_stations(&self) -> Vec<StationConfig> {
         if self.directory.is_revoked() {
             return Vec::new();
         }
@@ -145,9 +145,9 @@ impl Driver {
         self.directory.config().stations.iter().filter_map(own_side).collect()
     }
 
-    /// Starts, stops and updates stations to match `wanted`. Only those that cannot switch to their new settings
+    /// Starts, stops and updates stations to match `desired`. Only those that cannot switch to their new settings
     /// restart.
-    async fn reconcile(&self, running: &mut Running, wanted: &[StationConfig]) {
+    async fn reconcile(&self, running: &mut Running, desired: &[StationConfig]) {
         let (Some(gateway), Some(own_node_gateway), Some(recorder)) =
             (&self.gateway, &self.own_node_gateway, &self.recorder)
         else {
@@ -155,7 +155,7 @@ impl Driver {
         };
         // Stop all outdated stations first, because a new station may take over a port or a camera.
         let outdated =
-            running.extract_if(.., |_, (config, ..)| !wanted.iter().any(|next| config.can_switch_to(next)));
+            running.extract_if(.., |_, (config, ..)| !desired.iter().any(|next| config.can_switch_to(next)));
         let settings = self.directory.config();
         let next = &*settings;
         let stops: Vec<_> = outdated
@@ -176,8 +176,8 @@ impl Driver {
             })
             .collect();
         let stopped = BTreeMap::from_iter(join_all(stops).await);
-        self.directory.keep_pairs(wanted);
-        for config in wanted {
+        self.directory.keep_pairs(desired);
+        for config in desired {
             if let Some((current, station, observer)) = running.get_mut(&config.name) {
                 let is_changed = *current != *config;
                 let switch_blocker = is_changed.then(|| self.switch_blocker(current, config)).flatten();

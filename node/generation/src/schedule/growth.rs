@@ -55,8 +55,8 @@ impl Schedule {
         let (id, cache) = (request.id, self.limits.cache);
         let doubled = (2 * request.reserved).min(request.tokens_max);
         let least = (request.reserved + request.reserved.div_ceil(GROWTH_MIN_DIVISOR)).min(doubled);
-        let room = cache.tokens / self.running().count();
-        if room < least {
+        let slot_tokens_max = cache.tokens / self.running().count();
+        if slot_tokens_max < least {
             let prompt = self.slots[at].tokens.clone();
             let completion_max = request.tokens_max - prompt.len();
             let slot_request =
@@ -65,7 +65,7 @@ impl Schedule {
             self.waiting.push(Waiting { slot_request, reserved: doubled, paused: Some(request) });
             return Some(Growth { id, displaced: displaced(cache, doubled), resize: None, swap });
         }
-        request.reserved = doubled.min(room);
+        request.reserved = doubled.min(slot_tokens_max);
         self.slots[at].request = Some(request);
         let is_too_short = self.layout.slot_tokens < request.reserved;
         let resize = is_too_short.then(|| self.resize(cache.layout(request.reserved)));

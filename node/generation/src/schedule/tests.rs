@@ -17,7 +17,7 @@ fn slot_request(id: u64, prompt: &[u32], completion_max: usize) -> SlotRequest {
 
 /// Prefills the next chunk. After the last one, starts decoding with the token 900.
 fn prefill(schedule: &mut Schedule) -> Option<(u64, usize, usize)> {
-    let _ = schedule.make_room();
+    let _ = schedule.resize_for_next();
     let chunk = schedule.next_chunk()?;
     schedule.record_prefill(&chunk, Duration::from_millis(5 * chunk.tokens.len() as u64));
     if chunk.is_last {
@@ -178,7 +178,10 @@ fn a_long_request_waits_for_room_and_is_not_overtaken() {
     assert_eq!(prefill(&mut schedule), None, "beside 35 tokens there is room for one more text");
     let _ = schedule.end(3);
     let kept = vec![CachedPrefix { slot: 0, tokens: 5 }, CachedPrefix { slot: 1, tokens: 5 }];
-    assert_eq!(schedule.make_room(), Some(Resize { layout: Layout { slots: 2, slot_tokens: 50 }, kept }));
+    assert_eq!(
+        schedule.resize_for_next(),
+        Some(Resize { layout: Layout { slots: 2, slot_tokens: 50 }, kept })
+    );
     assert_eq!((prefill(&mut schedule), prefill(&mut schedule)), (Some((4, 0, 30)), None));
     assert_eq!(decoding(&schedule), [2, 4]);
 

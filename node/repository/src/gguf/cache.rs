@@ -196,7 +196,7 @@ fn write(file: &Path, folder: &Path) -> Result<(), GgufError> {
         fs::write(folder.join(GRAPH), &plan.model)
     });
     written.map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => no_room(folder, plan.bytes),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => disk_full(folder, plan.bytes),
         _ => error.into(),
     })
 }
@@ -208,10 +208,10 @@ fn write_weights(file: &Path, folder: &Path, plan: &graph::Plan) -> io::Result<(
     let from = File::open(file)?;
     let to = File::create_new(folder.join(WEIGHTS))?;
     to.set_len(plan.bytes)?;
-    plan.pieces.iter().try_for_each(|piece| weights::write(piece, &from, &to))
+    plan.regions.iter().try_for_each(|region| weights::write(region, &from, &to))
 }
 
-fn no_room(folder: &Path, needed: u64) -> GgufError {
+fn disk_full(folder: &Path, needed: u64) -> GgufError {
     let place = folder.parent().unwrap_or(folder).display().to_string();
     GgufError::NoRoom { place, free: free_bytes(folder), needed }
 }

@@ -35,7 +35,7 @@ pub(super) const BLOCK: u64 = 32;
 pub(super) struct Plan {
     /// The bytes of the ONNX model.
     pub(super) model: Vec<u8>,
-    pub(super) pieces: Vec<Piece>,
+    pub(super) regions: Vec<Region>,
     /// The size of the weights file.
     pub(super) bytes: u64,
     /// The vocabulary size: the number of rows in the embedding.
@@ -44,7 +44,7 @@ pub(super) struct Plan {
 
 /// A region of the weights file.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Piece {
+pub(super) enum Region {
     /// A tensor as floating-point numbers.
     Floats { tensor: Tensor, offset: u64 },
     /// A tensor as integers of `bits` bits, with their scales and, if the graph uses them, their biases.
@@ -63,19 +63,19 @@ pub(super) fn plan(header: &Header, model: &Architecture) -> Result<Plan, GgufEr
         model,
         graph: OnnxGraph::default(),
         used: BTreeSet::new(),
-        pieces: Vec::new(),
+        regions: Vec::new(),
         ropes: Vec::new(),
         end: 0,
     };
     let vocabulary = planner.build()?;
-    let Planner { graph, used, pieces, end, .. } = planner;
+    let Planner { graph, used, regions, end, .. } = planner;
     if let Some(name) = header.tensors.keys().find(|name| !used.contains(name.as_str())) {
         let family = model.family.name();
         return Err(GgufError::Unsupported(format!(
             "its tensor {name:?} does not belong to the family {family}"
         )));
     }
-    Ok(Plan { model: graph.into_model("gguf", &[MICROSOFT], &[]), pieces, bytes: end, vocabulary })
+    Ok(Plan { model: graph.into_model("gguf", &[MICROSOFT], &[]), regions, bytes: end, vocabulary })
 }
 
 struct Planner<'a> {
@@ -83,7 +83,7 @@ struct Planner<'a> {
     model: &'a Architecture,
     graph: OnnxGraph,
     used: BTreeSet<String>,
-    pieces: Vec<Piece>,
+    regions: Vec<Region>,
     /// The rotary embeddings whose cosine and sine tables have been added.
     ropes: Vec<Rope>,
     /// The offset of the next constant in the weights file.
@@ -125,7 +125,7 @@ impl Planner<'_> {
         let last_factor = logit_cap.or(logit_divisor.map(f64::recip));
         let mut logits = if last_factor.is_some() { "head" } else { "logits" }.to_owned();
         if self.header.tensors.contains_key("output.weight") {
-            self.product(x, self.model.width, &[("output".to_owned(), embedding.rows)], &logits)?;
+            self.linear(x, self.model.width, &[("output".to_owned(), embedding.rows)], &logits)?;
         } else {
             self.multiply(x, embedding, &logits);
         }
@@ -147,7 +147,7 @@ impl Planner<'_> {
         let attended = self.attention(layer, &normed, lengths)?;
         let x = self.residual(x, attended, &name("post_attention_norm"))?;
         let normed = self.norm(&x, &name("ffn_norm"), width)?;
-        let down = self.gated_network(layer, &normed)?;
+        let down = self.gated_mlp(layer, &normed)?;
         self.residual(&x, down, &name("post_ffw_norm"))
     }
 
@@ -159,7 +159,7 @@ impl Planner<'_> {
         Ok(self.graph.node("Add", &[x, &output], &[]))
     }
 
-    fn gated_network(&mut self, layer: usize, x: &str) -> Result<String, GgufError> {
+    fn gated_mlp(&mut self, layer: usize, x: &str) -> Result<String, GgufError> {
         let Architecture { family, width, .. } = *self.model;
         let name = |part: &str| format!("blk.{layer}.ffn_{part}");
         let inner = self.tensor(&name("down.weight"))?.columns;
@@ -170,11 +170,11 @@ impl Planner<'_> {
             _ => vec![(gate.clone(), inner), (up.clone(), inner)],
         };
         if self.can_fuse(&linears) {
-            let both = self.product(x, width, &linears, &name("gate_up"))?;
+            let both = self.linear(x, width, &linears, &name("gate_up"))?;
             self.graph.node_with("Split", "", &[&both], &[&gate, &up], &[("axis", Int(-1))]);
         } else {
             for linear in &linears {
-                self.product(x, width, slice::from_ref(linear), &linear.0)?;
+                self.linear(x, width, slice::from_ref(linear), &linear.0)?;
             }
         }
         let activated = name("activated");
@@ -185,7 +185,7 @@ impl Planner<'_> {
             self.graph.node_with("Mul", "", &[&gate, &sigmoid], &[&activated], &[]);
         }
         let gated = self.graph.node("Mul", &[&activated, &up], &[]);
-        self.product(&gated, inner, &[(name("down"), width)], &name("down"))
+        self.linear(&gated, inner, &[(name("down"), width)], &name("down"))
     }
 
     fn scaled(&mut self, x: String, factor: Option<f64>) -> String {

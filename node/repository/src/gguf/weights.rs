@@ -14,7 +14,7 @@ use std::{fs::File, io, os::unix::fs::FileExt as _};
 
 use super::{
     blocks::{BlockFormat, Group},
-    graph::{BLOCK, Piece},
+    graph::{BLOCK, Region},
     header::Tensor,
 };
 
@@ -29,9 +29,9 @@ const ZERO_POINT_8: u8 = 128;
 const ZERO_POINT_4: u8 = 8;
 
 /// Converts one region of the weights file from the GGUF file.
-pub(super) fn write(piece: &Piece, from: &File, to: &File) -> io::Result<()> {
-    match piece {
-        Piece::Floats { tensor, offset } => {
+pub(super) fn write(region: &Region, from: &File, to: &File) -> io::Result<()> {
+    match region {
+        Region::Floats { tensor, offset } => {
             let mut at = *offset;
             let mut values = Vec::new();
             read(tensor, from, |rows| {
@@ -41,7 +41,7 @@ pub(super) fn write(piece: &Piece, from: &File, to: &File) -> io::Result<()> {
                 Ok(())
             })
         }
-        Piece::Blocks { tensor, bits, offset, scales, biases } => {
+        Region::Blocks { tensor, bits, offset, scales, biases } => {
             let (mut at, mut scales_at, mut biases_at) = (*offset, *scales, *biases);
             let mut blocks = Blocks::default();
             read(tensor, from, |rows| {
@@ -53,7 +53,7 @@ pub(super) fn write(piece: &Piece, from: &File, to: &File) -> io::Result<()> {
                 Ok(())
             })
         }
-        Piece::RotaryTables { positions, rope, factors, cosines, sines } => {
+        Region::RotaryTables { positions, rope, factors, cosines, sines } => {
             let mut divisors = Vec::new();
             if let Some(tensor) = factors {
                 read(tensor, from, |bytes| {

@@ -157,7 +157,7 @@ fn validate_file(directory: &Path, external: &External) -> Result<Weights, ScanE
 
 /// Validates a location as a plain relative path within the model's directory.
 fn relative_path(location: &str) -> Result<PathBuf, String> {
-    const BESIDE: &str = "weights must be in the model's own directory; put the file there and export the model \
+    const LOCATION_REMEDY: &str = "weights must be in the model's own directory; put the file there and export the model \
         with its plain name";
     if location.contains(MEMORY_MARKER) {
         return Err(
@@ -169,7 +169,7 @@ fn relative_path(location: &str) -> Result<PathBuf, String> {
         return Err("which names no file".to_owned());
     }
     if location.chars().any(|c| c == '\\' || c.is_control()) {
-        return Err(format!("whose name has characters that are not allowed: {BESIDE}"));
+        return Err(format!("whose name has characters that are not allowed: {LOCATION_REMEDY}"));
     }
     let path = Path::new(location);
     let is_plain = |part: Component<'_>| matches!(part, Component::Normal(_));
@@ -178,7 +178,7 @@ fn relative_path(location: &str) -> Result<PathBuf, String> {
     if path.components().all(is_plain) && has_one_spelling {
         Ok(path.to_owned())
     } else {
-        Err(format!("which leads elsewhere: {BESIDE}"))
+        Err(format!("which leads elsewhere: {LOCATION_REMEDY}"))
     }
 }
 

@@ -35,11 +35,11 @@ pub(super) struct OwnPool(String);
 impl OwnPool {
     pub(super) fn reserve(model: &str) -> Option<Self> {
         let mut owners = OWNERS.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_room = match owners.iter().filter(|owner| *owner == model).count() {
+        let has_capacity = match owners.iter().filter(|owner| *owner == model).count() {
             0 => owners.iter().collect::<BTreeSet<_>>().len() < OWN_POOLS_MAX,
             own => own < POOLS_PER_MODEL_MAX,
         };
-        has_room.then(|| {
+        has_capacity.then(|| {
             owners.push(model.to_owned());
             Self(model.to_owned())
         })

@@ -48,7 +48,7 @@ static WARN_ONCE: Once = Once::new();
 /// Caches a result. A failed write only costs the next start a validation run, so it does not prevent serving.
 pub(super) fn write(path: &Path, result: &ValidationResult) {
     let outcome =
-        write_whole(path, result).and_then(|()| evict_oldest(path.parent().unwrap_or(Path::new("."))));
+        write_atomically(path, result).and_then(|()| evict_oldest(path.parent().unwrap_or(Path::new("."))));
     if let Err(error) = outcome {
         WARN_ONCE.call_once(|| {
             let place = path.parent().unwrap_or(path).display();
@@ -58,7 +58,7 @@ pub(super) fn write(path: &Path, result: &ValidationResult) {
     }
 }
 
-fn write_whole(path: &Path, result: &ValidationResult) -> io::Result<()> {
+fn write_atomically(path: &Path, result: &ValidationResult) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
     disk::write_whole(path, &serde_json::to_vec(result)?, SECRET_MODE)
 }

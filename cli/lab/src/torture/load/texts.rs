@@ -78,7 +78,7 @@ impl Shared {
     }
 
     /// Counts how often a gateway has been killed.
-    fn deaths(&self, gateway: usize) -> u64 {
+    fn kill_count(&self, gateway: usize) -> u64 {
         self.gateway_deaths[gateway].load(Relaxed)
     }
 }
@@ -111,7 +111,7 @@ async fn generate_with_retries(shared: &Shared, caller: usize, number: usize, re
     loop {
         let gateway = tries % shared.gateways.len();
         tries += 1;
-        let deaths = shared.deaths(gateway);
+        let kill_count = shared.kill_count(gateway);
         shared.texts_running.fetch_add(1, Relaxed);
         let attempt = match caller % 2 {
             0 => by_library(&shared.client).await,
@@ -132,7 +132,7 @@ async fn generate_with_retries(shared: &Shared, caller: usize, number: usize, re
                 return Ended::Answered { node: shared.name(&node) };
             }
             Attempt::Rejected(why) => why,
-            Attempt::Interrupted(_) if caller % 2 == 1 && deaths != shared.deaths(gateway) => {
+            Attempt::Interrupted(_) if caller % 2 == 1 && kill_count != shared.kill_count(gateway) => {
                 shared.tally().texts.broken += 1;
                 "its gateway was killed".to_owned()
             }

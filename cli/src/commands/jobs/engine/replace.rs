@@ -59,7 +59,7 @@ pub(super) fn check(engine: &Engine, wanted: &[String], rows: &[MemberRow]) -> R
 }
 
 /// Returns whether a majority of servers is alive and some are not yet reported as current, so that waiting may help.
-pub(super) fn may_agree(engine: &Engine, rows: &[MemberRow]) -> bool {
+pub(super) fn may_reach_quorum(engine: &Engine, rows: &[MemberRow]) -> bool {
     let (live, down): (Vec<_>, Vec<_>) = engine.servers.iter().partition(|name| has_live_member(rows, name));
     live.len() > down.len() && live.iter().any(|name| engine.status_of(name) != Some("current"))
 }
@@ -172,7 +172,7 @@ mod tests {
             ("", false),
         ] {
             let (engine, list) = engine(servers);
-            assert_eq!(may_agree(&engine, &list), may, "{servers}");
+            assert_eq!(may_reach_quorum(&engine, &list), may, "{servers}");
         }
     }
 

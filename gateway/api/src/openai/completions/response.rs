@@ -152,14 +152,14 @@ struct ChatLogprobs<'a> {
 #[schemars(inline)]
 struct ChatToken<'a> {
     #[serde(flatten)]
-    token: LikelyToken<'a>,
+    token: TopLogprob<'a>,
     /// The likeliest tokens in its place.
-    top_logprobs: Vec<LikelyToken<'a>>,
+    top_logprobs: Vec<TopLogprob<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]
-struct LikelyToken<'a> {
+struct TopLogprob<'a> {
     token: &'a str,
     /// Natural logarithm of its probability.
     logprob: f32,
@@ -167,7 +167,7 @@ struct LikelyToken<'a> {
     bytes: Option<&'a [u8]>,
 }
 
-impl<'a> From<&'a TokenLogprob> for LikelyToken<'a> {
+impl<'a> From<&'a TokenLogprob> for TopLogprob<'a> {
     fn from(TokenLogprob { text, bytes, logprob, .. }: &'a TokenLogprob) -> Self {
         let whole = (!text.contains('\u{fffd}')).then_some(text.as_bytes());
         Self { token: text, logprob: *logprob, bytes: if bytes.is_empty() { whole } else { Some(bytes) } }
@@ -458,8 +458,8 @@ mod tests {
             bytes: bytes.to_vec(),
             logprob: -0.5,
         };
-        assert_eq!(LikelyToken::from(&half(&[0xe6, 0x9c])).bytes, Some(&[0xe6, 0x9c][..]));
-        assert_eq!(LikelyToken::from(&half(&[])).bytes, None);
+        assert_eq!(TopLogprob::from(&half(&[0xe6, 0x9c])).bytes, Some(&[0xe6, 0x9c][..]));
+        assert_eq!(TopLogprob::from(&half(&[])).bytes, None);
     }
 
     fn call(name: &str) -> ToolCall {

@@ -270,7 +270,7 @@ impl Device {
             if let Some(known) = self.outputs.get_mut(name) {
                 if known.datatype != value.datatype() {
                     needs_rebirth |= known.datatype != Datatype::String;
-                    known.become_text();
+                    known.convert_to_text();
                     *value = value.to_text();
                 }
                 return true;
@@ -278,12 +278,12 @@ impl Device {
             // Tag browsers are case-insensitive.
             let is_same_name = |known: &str| known.eq_ignore_ascii_case(name);
             let is_taken = is_same_name(REQUEST) || self.outputs.keys().any(|known| is_same_name(known));
-            let has_room = self.outputs.len() < VALUES_MAX && !is_taken;
-            if has_room {
+            let has_capacity = self.outputs.len() < VALUES_MAX && !is_taken;
+            if has_capacity {
                 self.outputs.insert(name.clone(), LastValue::new(value.datatype()));
                 needs_rebirth = true;
             }
-            has_room
+            has_capacity
         });
         needs_rebirth
     }
@@ -332,7 +332,7 @@ impl LastValue {
         is_new
     }
 
-    fn become_text(&mut self) {
+    fn convert_to_text(&mut self) {
         self.datatype = Datatype::String;
         self.value = self.value.as_ref().map(Value::to_text);
     }

@@ -255,7 +255,7 @@ fn check_needs(
         // A station without a standby may use any node's models.
         let Some(state) = row.member.as_ref().filter(|_| after.standby.is_some()) else { continue };
         for (model, has_stand_in) in config.judging(after).models {
-            if let Some(why) = lack(state, &model, rows).filter(|_| !has_stand_in) {
+            if let Some(why) = unserved_reason(state, &model, rows).filter(|_| !has_stand_in) {
                 return Err(format!("its member {member} must serve the model {model} itself, but {why}"));
             }
         }
@@ -265,7 +265,7 @@ fn check_needs(
 
 /// Returns why a member will not serve a model. A model that no node has yet is accepted: it may still be taught or
 /// pushed.
-fn lack(member: &MemberState, model: &str, rows: &[MemberRow]) -> Option<&'static str> {
+fn unserved_reason(member: &MemberState, model: &str, rows: &[MemberRow]) -> Option<&'static str> {
     let has = |member: &MemberState| {
         let serves = |it: &ModelInfo| it.name.as_str() == model && it.state != ModelState::Unavailable;
         let mut copies = member.shared.iter().flat_map(|shared| &shared.copies);

@@ -19,7 +19,7 @@ const RECONNECT: Duration = Duration::from_secs(3);
 
 /// The time after the last contact at which a camera that has sent no frame since counts as lost together with the
 /// peer.
-const TOGETHER: Duration = Duration::from_secs(3);
+const CORRELATION_WINDOW: Duration = Duration::from_secs(3);
 
 /// How long a camera that fails later must stay down, with no trigger or PLC request, before the member counts as
 /// disconnected. Those prove that the line is connected. A carrier proves nothing: the network switch may have lost its
@@ -72,10 +72,10 @@ impl Isolation {
     }
 
     /// Records a response to a poll that was sent at `sent_at`.
-    pub(super) fn hear(&mut self, sent_at: Instant) {
+    pub(super) fn record_response(&mut self, sent_at: Instant) {
         self.link_lost.take_if(|lost| *lost < sent_at);
         (self.paused_until, self.resumes_at) = (None, None);
-        (self.camera_due, self.has_frame) = (Some(sent_at + TOGETHER), false);
+        (self.camera_due, self.has_frame) = (Some(sent_at + CORRELATION_WINDOW), false);
     }
 
     /// Ignores the current link and camera outages. An administrator's confirmation must stay valid, since the change

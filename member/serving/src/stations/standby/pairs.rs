@@ -166,7 +166,7 @@ impl Directory {
             let Poll { station, sent_at, beat } = response;
             polled.remove(&station);
             if let (Some(pair), Some(beat)) = (pairs.get_mut(&station), beat) {
-                pair.takeover.hear(beat, sent_at, Instant::now());
+                pair.takeover.record_response(beat, sent_at, Instant::now());
                 self.step(pair);
             }
         }

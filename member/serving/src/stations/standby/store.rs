@@ -57,6 +57,7 @@ struct Contents {
     stopped: Option<Moment>,
 }
 
+/// A wall-clock time, with the boot in which it was read.
 #[derive(Deserialize, Serialize)]
 struct Moment {
     time_ms: u64,

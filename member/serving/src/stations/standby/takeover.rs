@@ -45,7 +45,7 @@ const HASH_LEASE: Duration = Duration::from_secs(3);
 
 /// How long a member runs a change alone before confirming it. By then the peer's lease has expired, or the peer has
 /// detected its own isolation.
-const UNHEARD_CHANGE: Duration = Duration::from_secs(4);
+const SOLO_CONFIRM_DELAY: Duration = Duration::from_secs(4);
 
 /// The maximum number of switches that the history keeps.
 const SWITCHES_MAX: usize = 20;
@@ -79,6 +79,7 @@ pub(super) struct Stored {
     pub(super) alone: Option<Alone>,
 }
 
+/// The state that a member resumes if it was active without its peer.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Alone {
     hash: u32,
@@ -224,7 +225,10 @@ impl Takeover {
         let Heartbeat { condition: own, is_active, is_confirmed, is_current, .. } = &self.own;
         let Some(peer) = self.peer() else {
             let is_only_one = self.mode == Mode::Plc || *is_confirmed;
-            return *is_active && *is_current && is_only_one && self.changed + UNHEARD_CHANGE <= self.stepped;
+            return *is_active
+                && *is_current
+                && is_only_one
+                && self.changed + SOLO_CONFIRM_DELAY <= self.stepped;
         };
         // A member of 0.5.0 reports only hashes, not revisions.
         let has_heard =
@@ -309,7 +313,7 @@ impl Takeover {
     }
 
     /// Handles the response to a poll that was sent at `sent_at`.
-    pub(super) fn hear(&mut self, beat: Heartbeat, sent_at: Instant, now: Instant) {
+    pub(super) fn record_response(&mut self, beat: Heartbeat, sent_at: Instant, now: Instant) {
         self.detect_freeze(now);
         // The response may be stale: it may have waited in a buffer while this member was frozen.
         if sent_at < self.awake_since {
@@ -333,7 +337,7 @@ impl Takeover {
             _ => self.own.agreed.or(beat.agreed),
         };
         (self.own.is_confirmed, self.is_isolated, self.lease) = (false, false, Some(sent_at + HASH_LEASE));
-        self.isolation.hear(sent_at);
+        self.isolation.record_response(sent_at);
         self.peer_unable = beat.condition.problem.as_ref().map(|_| self.peer_unable.unwrap_or(now));
         self.keep_switches(beat.switches.clone());
         self.peer = Some((sent_at, beat));

@@ -28,7 +28,7 @@ impl Directory {
     pub(crate) fn check_virtual_ip(&self) -> Option<Result<(), String>> {
         let (config, rank) = (self.config(), self.address_rank());
         let pairs = self.pairs();
-        let mut stations = behind(&config).peekable();
+        let mut stations = stations_at_virtual_ip(&config).peekable();
         stations.peek()?;
         let elsewhere = stations.find(|station| !pairs.get(&station.name).is_some_and(can_serve));
         Some(match elsewhere.filter(|_| rank < self.best_other_rank.load(Ordering::Relaxed)) {
@@ -72,7 +72,7 @@ impl Directory {
     pub(crate) async fn follow_address_ranks(&self) {
         loop {
             let config = self.config();
-            let stations = behind(&config).filter(|_| config.gateway.virtual_ip.is_some());
+            let stations = stations_at_virtual_ip(&config).filter(|_| config.gateway.virtual_ip.is_some());
             let mut sides =
                 Vec::from_iter(stations.flat_map(|it| it.members().map(|member| (member, it.name.as_str()))));
             sides.sort_unstable();
@@ -99,8 +99,8 @@ pub fn address_warning(config: &Config, station: &StationConfig) -> Option<Strin
              have the PLC try both machines' addresses"
         ));
     }
-    let other =
-        behind(config).find(|it| it.name != station.name && BTreeSet::from_iter(it.members()) != members)?;
+    let other = stations_at_virtual_ip(config)
+        .find(|it| it.name != station.name && BTreeSet::from_iter(it.members()) != members)?;
     Some(format!(
         "{NO_WAY_TO_STANDBY}, and one virtual IP cannot also follow the station {}; give both the same two members, or \
          make one a Modbus client",
@@ -112,7 +112,7 @@ pub(super) fn uses_virtual_ip(station: &StationConfig) -> bool {
     station.standby.is_some() && matches!(station.trigger, TriggerConfig::ModbusServer(_))
 }
 
-fn behind(config: &Config) -> impl Iterator<Item = &StationConfig> {
+fn stations_at_virtual_ip(config: &Config) -> impl Iterator<Item = &StationConfig> {
     config.stations.iter().filter(|station| uses_virtual_ip(station))
 }
 

@@ -61,7 +61,7 @@ impl Driver {
     }
 
     fn iterate(&mut self) {
-        let resize = self.schedule.make_room();
+        let resize = self.schedule.resize_for_next();
         self.apply(resize, None);
         if let Some(chunk) = self.schedule.next_chunk() {
             let token = self.run(chunk.slot, chunk.past, &chunk.tokens);

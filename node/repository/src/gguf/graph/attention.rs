@@ -7,7 +7,7 @@ use lineside_onnx::{
     FLOAT, INT32, INT64, MICROSOFT,
 };
 
-use super::{Piece, Planner};
+use super::{Planner, Region};
 use crate::gguf::{
     GgufError,
     architecture::{Architecture, Attention},
@@ -60,7 +60,7 @@ impl Planner<'_> {
             &[&attention_output, &present[0], &present[1]],
             &attributes,
         );
-        self.product(&attention_output, heads * head_size, &[(name("attn_output"), width)], &name("attended"))
+        self.linear(&attention_output, heads * head_size, &[(name("attn_output"), width)], &name("attended"))
     }
 
     /// Returns the operator's first three inputs. It also accepts Q, K and V packed into the first one.
@@ -73,7 +73,7 @@ impl Planner<'_> {
         let [queries, keys, values] = ["q", "k", "v"].map(name);
         if self.header.tensors.contains_key(&name("qkv.weight")) {
             let rows = (heads + 2 * kv_heads) * head_size;
-            let all = self.product(x, width, &[(name("qkv"), rows)], &name("qkv"))?;
+            let all = self.linear(x, width, &[(name("qkv"), rows)], &name("qkv"))?;
             if !family.has_head_norms() {
                 return Ok(packed(all));
             }
@@ -87,10 +87,10 @@ impl Planner<'_> {
                 &[("axis", Int(-1))],
             );
         } else if !family.has_head_norms() && self.can_fuse(&linears) {
-            return self.product(x, width, &linears, &name("qkv")).map(packed);
+            return self.linear(x, width, &linears, &name("qkv")).map(packed);
         } else {
             for linear in &linears {
-                self.product(x, width, slice::from_ref(linear), &linear.0)?;
+                self.linear(x, width, slice::from_ref(linear), &linear.0)?;
             }
         }
         if !family.has_head_norms() {
@@ -132,7 +132,7 @@ impl Planner<'_> {
         let positions = self.model.context;
         let [cosines, sines] =
             names.each_ref().map(|name| self.constant(name, FLOAT, &[positions, rope.pairs]));
-        self.pieces.push(Piece::RotaryTables { positions, rope, factors, cosines, sines });
+        self.regions.push(Region::RotaryTables { positions, rope, factors, cosines, sines });
         Ok(names)
     }
 }

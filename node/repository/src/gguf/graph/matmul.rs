@@ -8,7 +8,7 @@ use lineside_onnx::{
     FLOAT, MICROSOFT, UINT8,
 };
 
-use super::{BLOCK, Piece, Planner};
+use super::{BLOCK, Planner, Region};
 use crate::gguf::{GgufError, WEIGHTS, blocks::BlockFormat, header::Tensor};
 
 /// How the graph holds a matrix.
@@ -58,7 +58,7 @@ impl Planner<'_> {
 
     /// Computes `x` times the transposed weights plus the bias, for one layer or several that [can be
     /// fused](Self::can_fuse). Their results are concatenated along the last dimension.
-    pub(super) fn product(
+    pub(super) fn linear(
         &mut self,
         x: &str,
         columns: u64,
@@ -109,7 +109,7 @@ impl Planner<'_> {
         let mut first = 0;
         for tensor in tensors {
             let next = first + tensor.rows * blocks;
-            self.pieces.push(Piece::Blocks {
+            self.regions.push(Region::Blocks {
                 tensor,
                 bits,
                 offset: offset + first * block_bytes,
@@ -126,7 +126,7 @@ impl Planner<'_> {
         let mut offset = self.constant(name, FLOAT, dims);
         for tensor in tensors {
             let bytes = tensor.rows * tensor.columns * 4;
-            self.pieces.push(Piece::Floats { tensor, offset });
+            self.regions.push(Region::Floats { tensor, offset });
             offset += bytes;
         }
     }

@@ -6,6 +6,7 @@ use crate::graph::Operation;
 /// The shape of each output. `None` where rows may be mixed, or too little is known.
 pub(super) type Shapes = Option<Vec<Shape>>;
 
+/// One operator of the graph, with the inferred values of its inputs.
 pub(super) struct Call<'a> {
     pub(super) operation: &'a Operation,
     /// `None` for an omitted input.

@@ -80,7 +80,7 @@ pub(super) fn quantize(call: &Call<'_>) -> Shapes {
 }
 
 pub(super) fn mat_mul(call: &Call<'_>) -> Shapes {
-    Some(vec![product(call.shape(0)?, call.shape(1)?)?])
+    Some(vec![matmul_shape(call.shape(0)?, call.shape(1)?)?])
 }
 
 pub(super) fn gemm(call: &Call<'_>) -> Shapes {
@@ -89,14 +89,14 @@ pub(super) fn gemm(call: &Call<'_>) -> Shapes {
         [rows, columns] => Some([columns, rows]),
         _ => None,
     };
-    let product = product(&matrix(0, "transA")?, &matrix(1, "transB")?)?;
+    let product = matmul_shape(&matrix(0, "transA")?, &matrix(1, "transB")?)?;
     let bias = if call.input(2).is_some() { call.shape(2)? } else { &[] };
     // Only the bias is broadcast, so it cannot contribute the row axis.
     (row_axis(&broadcast(&product, bias)?) == row_axis(&product)).then(|| vec![product])
 }
 
 /// The shape of NumPy's `matmul`, in which a 1-D operand adds no axis to the result.
-fn product(left: &[Dim], right: &[Dim]) -> Option<Vec<Dim>> {
+fn matmul_shape(left: &[Dim], right: &[Dim]) -> Option<Vec<Dim>> {
     let (left_stack, left) = left.split_at(left.len().saturating_sub(2));
     let (right_stack, right) = right.split_at(right.len().saturating_sub(2));
     let ((left_inner, height), (right_inner, width)) = (left.split_last()?, right.split_first()?);

@@ -499,7 +499,7 @@ impl Plant {
         let Some(beat) = self.reached(at, 1 - at).map(|side| side.own.clone()) else { return };
         if self.random.random_bool(0.9) || !self.is_lossy {
             let machine = &mut self.machines[at];
-            machine.side.as_mut().unwrap().hear(beat, self.now, self.now);
+            machine.side.as_mut().unwrap().record_response(beat, self.now, self.now);
             (machine.heard, machine.is_excused) = (self.now, false);
             self.step(at);
         }

@@ -50,7 +50,7 @@ impl TestPair {
                 self.sides[own].step(condition.clone(), self.now);
                 if self.is_linked && self.is_running[1 - own] {
                     let beat = self.sides[1 - own].own.clone();
-                    self.sides[own].hear(beat, self.now, self.now);
+                    self.sides[own].record_response(beat, self.now, self.now);
                 }
             }
         }
@@ -102,7 +102,7 @@ fn after_its_own_freeze_or_restart_a_member_needs_contact_or_a_confirmation() {
         if restarts {
             pair.sides[own] = side(Mode::Heartbeat, own, pair.now);
         }
-        pair.sides[own].hear(queued, sent_at, pair.now);
+        pair.sides[own].record_response(queued, sent_at, pair.now);
         assert_eq!(pair.after(50), [false, false], "{own} {restarts}");
         assert!(!pair.sides[own].is_served());
         pair.order(own, Order::Confirm);
