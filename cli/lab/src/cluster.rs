@@ -34,7 +34,7 @@ pub struct Start {
     pub advertise: Option<SocketAddr>,
     /// The seed addresses through which it joins.
     pub seeds: Vec<SocketAddr>,
-    /// Whether it discovers other members by mDNS.
+    /// Whether the member discovers other members by mDNS.
     pub mdns: bool,
     /// The HTTP address, for a gateway.
     pub http: SocketAddr,

@@ -66,7 +66,7 @@ pub struct Member {
     pub name: &'static str,
     /// The member's role.
     pub role: Role,
-    /// Whether it serves HTTP, as one that runs a station must.
+    /// Whether the member serves HTTP, as one that runs a station must.
     pub has_gateway: bool,
 }
 

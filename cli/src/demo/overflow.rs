@@ -30,8 +30,8 @@ const SITE: Plan = Plan {
 /// The concurrent requests of a burst. The demo's three nodes accept six: each runs one and queues one.
 const BURST: u8 = 16;
 
-/// The work of a request in each burst, at about 4 ms per 100. A further burst is sent only where the machine was so busy
-/// that the nodes finished requests as fast as they arrived.
+/// The `rounds` input of `slow-add` for each burst. 100 rounds take about 4 ms. A further burst is sent only where the
+/// machine was so busy that the nodes finished requests as fast as they arrived.
 const ROUNDS: [u32; 3] = [1_500, 4_000, 10_000];
 
 /// Timeout of a request: several times what the longest burst takes on one core.
@@ -51,7 +51,8 @@ pub(super) struct Overflow {
     pub(super) failures: Vec<String>,
 }
 
-/// Starts the second site, and adds the route to it to the settings in `edge`. Its members are killed when it is dropped.
+/// Starts the second site, and adds the route to it to the settings in `edge`. Dropping the returned cluster kills its
+/// members.
 pub(super) async fn start_site(edge: &Home, programs: Programs) -> Result<LocalCluster, Failure> {
     let home =
         Home::make(SITE).or_fail(Exit::Failure, "cannot create a directory for the second site", "")?;

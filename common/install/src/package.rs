@@ -57,7 +57,7 @@ pub struct PackageFile {
     pub name: String,
     /// The file's SHA-256 hash.
     pub sha256: &'static str,
-    /// Whether it is a program.
+    /// Whether the file is executable.
     pub is_executable: bool,
 }
 

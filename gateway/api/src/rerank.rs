@@ -46,8 +46,8 @@ pub fn model_in_query(query: Option<&str>) -> Option<String> {
 }
 
 impl RerankRequest {
-    /// Decodes a request, in the worker pool if it is large. The reservation `reservation` covers the JSON, and then the
-    /// decoded request.
+    /// Decodes a request, in the worker pool if it is large. The reservation `reservation` covers the JSON, and then
+    /// the decoded request.
     ///
     /// # Errors
     /// The request is invalid, or the memory budget is exhausted.

@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn reasoning_is_read_under_each_of_its_names_and_empty_lists_are_none() {
-        for members in [
+        for fields in [
             r#""content": "b", "reasoning_content": "a", "reasoning": "a""#,
             r#""content": "b", "reasoning_content": "", "reasoning": "a""#,
             r#""content": null, "refusal": "b", "reasoning": {"id": 1}, "thinking": "a""#,
@@ -231,13 +231,13 @@ mod tests {
             r#""content": [{"type": "reasoning", "text": "a"}, {"type": "text", "text": "b"}]"#,
         ] {
             let document = format!(
-                r#"{{"messages": [{{"role": "assistant", "tool_calls": [ ], {members}}}], "tools": []}}"#
+                r#"{{"messages": [{{"role": "assistant", "tool_calls": [ ], {fields}}}], "tools": []}}"#
             );
             let Prompt::Chat { messages, tools, .. } = read(document.as_bytes()).unwrap().prompt else {
-                panic!("{members}");
+                panic!("{fields}");
             };
             let ChatMessage { content, reasoning, tool_calls, .. } = &messages[0];
-            assert_eq!((reasoning.as_deref(), content.as_str()), (Some("a"), "b"), "{members}");
+            assert_eq!((reasoning.as_deref(), content.as_str()), (Some("a"), "b"), "{fields}");
             assert!(tools.is_none() && tool_calls.is_none());
         }
     }

@@ -209,7 +209,7 @@ pub struct GeneratorInfo {
     pub chats: bool,
     /// Whether the model calls tools in a supported format.
     pub calls_tools: bool,
-    /// Whether its chat template shows reasoning.
+    /// Whether the model's chat template shows reasoning.
     pub reasons: bool,
     /// Diagnostics for the user who deployed the model.
     pub diagnostics: Vec<String>,

@@ -55,7 +55,7 @@ struct Variant {
     environment: Environment<'static>,
     /// Whether the template knows the role `developer`.
     has_developer: bool,
-    /// Whether it rejects a message that has calls, content and `thinking`, as gpt-oss's template does.
+    /// Whether the template rejects a message that has calls, content and `thinking`, as gpt-oss's does.
     rejects_thinking_with_content: bool,
     tools: ToolSupport,
     reasoning_syntax: Option<ReasoningSyntax>,

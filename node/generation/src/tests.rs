@@ -262,10 +262,10 @@ async fn concurrent_callers_get_the_same_completions_as_alone() {
 #[tokio::test]
 async fn the_next_turn_of_a_conversation_reuses_the_kv_cache() {
     let model = TestModel::new(2);
-    let (generation, _) = collect_text(model.submit("> How is the weld?", 9)).await;
-    let next = format!("> How is the weld?{generation} And now?");
+    let (completion, _) = collect_text(model.submit("> How is the weld?", 9)).await;
+    let next = format!("> How is the weld?{completion} And now?");
     let finished = model.submit(&next, 3).finish().await.unwrap();
-    let known = "> How is the weld?".len() + generation.len() - 1;
+    let known = "> How is the weld?".len() + completion.len() - 1;
     assert_eq!(
         finished.usage,
         Usage { prompt_tokens: next.len(), cached_tokens: known, completion_tokens: 3 }
@@ -310,9 +310,9 @@ async fn a_long_generation_counts_in_the_load_for_the_slots_that_it_displaces() 
 #[tokio::test]
 async fn a_stop_sequence_ends_the_completion_and_is_omitted() {
     let model = TestModel::new(2);
-    let (generation, _) = alone(">", 50);
-    let stop = generation[20..24].to_owned();
-    let expected = generation.split(&stop).next().unwrap().to_owned();
+    let (completion, _) = alone(">", 50);
+    let stop = completion[20..24].to_owned();
+    let expected = completion.split(&stop).next().unwrap().to_owned();
     let request = GenerateRequest { stop: vec![stop], max_tokens: Some(50), ..request(">") };
     assert_eq!(collect_text(model.send(request).unwrap()).await, (expected, FinishReason::Stop));
 }

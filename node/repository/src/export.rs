@@ -73,17 +73,18 @@ impl Export {
         }
     }
 
-    /// Like [`Self::find`], for the version at `place` in a repository. Also returns `None` for a numbered directory
-    /// with `model.onnx`: all of its files belong to the model, because released members hash and sign them all.
-    pub(crate) fn of_version(root: &Path, place: &Path) -> Result<Option<Self>, String> {
-        let folder = root.join(place);
-        let is_numbered = place.components().count() > 1;
+    /// Like [`Self::find`], for the version at `version_path` in a repository. Also returns `None` for a numbered
+    /// directory with `model.onnx`: all of its files belong to the model, because released members hash and sign them
+    /// all.
+    pub(crate) fn of_version(root: &Path, version_path: &Path) -> Result<Option<Self>, String> {
+        let folder = root.join(version_path);
+        let is_numbered = version_path.components().count() > 1;
         if !folder.is_dir()
             || (is_numbered && fs::symlink_metadata(folder.join(onnx_name_in(&folder))).is_ok())
         {
             return Ok(None);
         }
-        Self::find(&folder, place)
+        Self::find(&folder, version_path)
     }
 
     /// Whether a file or directory of the folder belongs to the model. Other graphs and other frameworks' weights do

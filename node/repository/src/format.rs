@@ -87,17 +87,17 @@ pub(crate) fn is_pipeline(root: &Path, file: &Path) -> bool {
     }
 }
 
-/// Returns the pipeline file of the version at `place`, if it is a pipeline. `shared` is the settings file that all
-/// versions of the model share.
-pub(crate) fn pipeline_file(root: &Path, place: &Path, shared: &Path) -> Option<PathBuf> {
-    let directory = root.join(place);
+/// Returns the pipeline file of the version at `version_path`, if it is a pipeline. `shared` is the settings file that
+/// all versions of the model share.
+pub(crate) fn pipeline_file(root: &Path, version_path: &Path, shared: &Path) -> Option<PathBuf> {
+    let directory = root.join(version_path);
     if !directory.is_dir() {
-        return (ModelFormat::of(place) == ModelFormat::Pipeline).then(|| place.to_owned());
+        return (ModelFormat::of(version_path) == ModelFormat::Pipeline).then(|| version_path.to_owned());
     }
     if has_model_file(&directory) {
         return None;
     }
-    let own = place.join(SETTINGS_FILES[0]);
+    let own = version_path.join(SETTINGS_FILES[0]);
     let file = if fs::symlink_metadata(root.join(&own)).is_ok() { own } else { shared.to_owned() };
     is_pipeline(root, &file).then_some(file)
 }

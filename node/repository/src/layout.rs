@@ -61,8 +61,8 @@ pub(crate) fn onnx_name_in(directory: &Path) -> OsString {
 
 pub(crate) const LINK_OUTSIDE: &str = "it is a link out of the repository: copy the file into the repository";
 
-pub(crate) fn layout(place: &Path) -> Layout {
-    match place.components().count() {
+pub(crate) fn layout(version_path: &Path) -> Layout {
+    match version_path.components().count() {
         1 => Layout::File,
         _ => Layout::Directory,
     }

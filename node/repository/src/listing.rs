@@ -168,7 +168,7 @@ impl Scan {
     /// Records the companion files of single-file models, such as `weld.toml` and `weld.onnx.data` for `weld.onnx`.
     fn add_companions(&mut self) -> io::Result<()> {
         let is_single = |found: &ModelListing| {
-            found.versions.values().flatten().any(|place| layout(place) == Layout::File)
+            found.versions.values().flatten().any(|version_path| layout(version_path) == Layout::File)
         };
         let singles = self.models.iter_mut().filter(|(_, found)| is_single(found));
         let mut singles: BTreeMap<&str, &mut ModelListing> =
@@ -205,9 +205,10 @@ impl Scan {
     fn add_pipeline(&mut self, name: &ModelName) {
         let listing = self.models.get(name);
         let mut versions = listing.into_iter().flat_map(|found| &found.versions);
-        let lowest = versions.find_map(|(version, place)| Some((*version, place.as_ref().ok()?)));
-        let is_taken = lowest.is_some_and(|(version, place)| {
-            version <= ModelVersion::ONLY || self.own_settings(place).is_none()
+        let lowest =
+            versions.find_map(|(version, version_path)| Some((*version, version_path.as_ref().ok()?)));
+        let is_taken = lowest.is_some_and(|(version, version_path)| {
+            version <= ModelVersion::ONLY || self.own_settings(version_path).is_none()
         });
         let file = || settings_place(&self.root, name);
         if is_taken || !is_pipeline(&self.root, &file()) || has_model_file(&self.root.join(name.as_str())) {
@@ -235,10 +236,11 @@ impl Scan {
             (Ok(name), Ok(listed)) => (name, listed),
             // The directory may hold just a GGUF file.
             (Ok(name), Err(reason)) => {
-                let place = sole_gguf_in(&self.root.join(path)).map(|_| path.to_owned());
+                let version_path = sole_gguf_in(&self.root.join(path)).map(|_| path.to_owned());
                 let settings = settings_place(&self.root, &name);
-                let place = place.ok_or_else(|| self.with_settings_error(path, &settings, reason));
-                return self.add(&name, ModelVersion::ONLY, place);
+                let version_path =
+                    version_path.ok_or_else(|| self.with_settings_error(path, &settings, reason));
+                return self.add(&name, ModelVersion::ONLY, version_path);
             }
             (Err(reason), Ok(Directories { versions, .. })) => {
                 let first = versions.into_values().next().unwrap_or_default();
@@ -261,15 +263,15 @@ impl Scan {
         versions.is_some_and(|versions| versions.get(&ModelVersion::ONLY).is_some_and(Result::is_ok))
     }
 
-    fn add(&mut self, name: &ModelName, version: ModelVersion, place: Result<PathBuf, String>) {
+    fn add(&mut self, name: &ModelName, version: ModelVersion, version_path: Result<PathBuf, String>) {
         let found: &mut ModelListing = self.models.entry(name.clone()).or_default();
         let Some(Ok(existing)) = found.versions.get(&version) else {
-            found.versions.insert(version, place);
+            found.versions.insert(version, version_path);
             return;
         };
         let reason = format!("{name} version {version} appears twice: {} is used", existing.display());
-        if let Ok(place) = place {
-            self.reject(place, reason);
+        if let Ok(version_path) = version_path {
+            self.reject(version_path, reason);
         }
     }
 
@@ -287,7 +289,7 @@ struct Directories {
     versions: BTreeMap<ModelVersion, OsString>,
     /// The directories that are not versions, each with the reason.
     others: BTreeMap<OsString, String>,
-    /// Whether it has no versions, and is itself the folder of a model.
+    /// Whether the directory has no versions, and is itself the folder of a model.
     is_export: bool,
 }
 

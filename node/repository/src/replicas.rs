@@ -89,7 +89,7 @@ pub struct VersionFiles {
     pub name: ModelName,
     /// The model's version.
     pub version: ModelVersion,
-    /// Whether it is a replica, rather than a version that a user put into the repository.
+    /// Whether the version is a replica, rather than a version that a user put into the repository.
     pub is_copy: bool,
     /// The version's files by their manifest paths, which are the same on every member. The version's own files are
     /// below `version/`, and the model's shared files are beside that.
@@ -110,7 +110,8 @@ impl VersionFiles {
         self.stamps.bytes()
     }
 
-    /// Returns its files, including the external weights of a single-file model, whose names only the graph records.
+    /// Returns the version's files, including the external weights of a single-file model, whose names only the graph
+    /// records.
     #[must_use]
     pub fn with_weights(&self) -> BTreeMap<String, PathBuf> {
         let mut all = self.files.clone();
@@ -129,8 +130,8 @@ impl Scan {
         self.is_empty = self.models.is_empty();
         for WithheldVersion { name, version, reason } in &cluster.withheld {
             let Some(found) = self.models.get_mut(name) else { continue };
-            let Some(place) = found.versions.remove(version) else { continue };
-            let path = place.unwrap_or_else(|_| Path::new(name.as_str()).join(version.to_string()));
+            let Some(version_path) = found.versions.remove(version) else { continue };
+            let path = version_path.unwrap_or_else(|_| Path::new(name.as_str()).join(version.to_string()));
             self.refused.extend(reason.clone().map(|reason| RejectedEntry { path, reason }));
             if found.versions.is_empty() {
                 self.models.remove(name);
@@ -146,8 +147,8 @@ impl Scan {
                 .map_err(|error| format!("its replica cannot be read: {error}"));
             let found = self.models.entry(name.clone()).or_default();
             match copy {
-                Ok((place, copy)) => {
-                    found.versions.insert(*version, Ok(place));
+                Ok((version_path, copy)) => {
+                    found.versions.insert(*version, Ok(version_path));
                     self.copies.insert(id, copy);
                 }
                 Err(reason) => drop(found.versions.insert(*version, Err(reason))),
@@ -161,7 +162,7 @@ impl Scan {
         // Replicas are sorted by version, so the newest one wins.
         for (id, copy) in &self.copies {
             let has_local_version = |found: &ModelListing| {
-                let mut versions = found.versions.iter().filter(|(_, place)| place.is_ok());
+                let mut versions = found.versions.iter().filter(|(_, version_path)| version_path.is_ok());
                 versions.any(|(version, _)| {
                     !self.copies.contains_key(&VersionId { name: id.name.clone(), version: *version })
                 })
@@ -195,7 +196,7 @@ impl Scan {
         let listing = ModelListing {
             versions: versions
                 .get(&id.version)
-                .map(|place| (id.version, place.clone()))
+                .map(|version_path| (id.version, version_path.clone()))
                 .into_iter()
                 .collect(),
             policy: policy.clone(),
@@ -216,14 +217,14 @@ impl Scan {
             return Some(VersionFiles { is_copy: true, ..copy.version_files(id)? });
         }
         let found = self.models.get(&id.name)?;
-        let place = found.versions.get(&id.version)?.as_ref().ok()?;
+        let version_path = found.versions.get(&id.version)?.as_ref().ok()?;
         let stamps = self.stamps(id)?.clone();
-        let pipeline = pipeline_file(&self.root, place, &found.settings);
+        let pipeline = pipeline_file(&self.root, version_path, &found.settings);
         let files = match &pipeline {
             Some(file) => shared_files(&self.root, file, &stamps)?,
-            None => self.model_files(&id.name, place, &stamps)?,
+            None => self.model_files(&id.name, version_path, &stamps)?,
         };
-        let own = pipeline.or_else(|| self.own_settings(place));
+        let own = pipeline.or_else(|| self.own_settings(version_path));
         let own = own.and_then(|own| Source::read(&self.root, &own, self.schema).ok());
         let own = own.map(|(_, settings)| (settings.copies, settings.place));
         let (copies, place) = own.unwrap_or_else(|| found.placement.clone());
@@ -243,16 +244,16 @@ impl Scan {
     fn model_files(
         &self,
         name: &ModelName,
-        place: &Path,
+        version_path: &Path,
         stamps: &Stamps,
     ) -> Option<BTreeMap<String, PathBuf>> {
         let mut files = BTreeMap::new();
         for path in stamps.paths() {
             let real =
                 fs::canonicalize(path).ok().filter(|real| real.starts_with(&self.root) && real.is_file())?;
-            files.insert(shared_path(name, place, path.strip_prefix(&self.root).ok()?)?, real);
+            files.insert(shared_path(name, version_path, path.strip_prefix(&self.root).ok()?)?, real);
         }
-        if let Ok(Some(export)) = Export::of_version(&self.root, place) {
+        if let Ok(Some(export)) = Export::of_version(&self.root, version_path) {
             export.flatten(&mut files);
         }
         Some(files)
@@ -262,9 +263,9 @@ impl Scan {
 /// Scans a replica's repository, and returns the path of its version with the scan.
 fn read_copy(repository: &Path, id: &VersionId, schema: TaskSchema) -> io::Result<(PathBuf, Scan)> {
     let scan = read(repository, &BTreeSet::new(), schema)?;
-    let place = scan.models.get(&id.name).and_then(|found| found.versions.get(&id.version));
-    match place {
-        Some(Ok(place)) => Ok((place.clone(), scan)),
+    let version_path = scan.models.get(&id.name).and_then(|found| found.versions.get(&id.version));
+    match version_path {
+        Some(Ok(version_path)) => Ok((version_path.clone(), scan)),
         Some(Err(reason)) => Err(io::Error::other(reason.clone())),
         None => Err(io::Error::other("it does not hold that version")),
     }
@@ -280,14 +281,14 @@ fn model_name(file: &Path) -> &'static str {
 }
 
 /// Returns the manifest path of a version's file, which is independent of this repository's layout.
-fn shared_path(name: &ModelName, place: &Path, path: &Path) -> Option<String> {
+fn shared_path(name: &ModelName, version_path: &Path, path: &Path) -> Option<String> {
     let text = |path: &Path| {
         let parts = path.components().map(|part| part.as_os_str().to_str());
         Some(parts.collect::<Option<Vec<_>>>()?.join("/"))
     };
     let file = text(path)?;
     let in_directory = path.strip_prefix(name.as_str()).ok();
-    match (path.strip_prefix(place), in_directory) {
+    match (path.strip_prefix(version_path), in_directory) {
         _ if file == format!("{name}.toml") => Some(SETTINGS_FILES[0].to_owned()),
         // This includes a language model, whose directory is also that of its version.
         (_, Some(beside)) if SETTINGS_FILES.iter().any(|settings| beside == Path::new(settings)) => {
@@ -296,7 +297,7 @@ fn shared_path(name: &ModelName, place: &Path, path: &Path) -> Option<String> {
         (Ok(inside), _) if inside.as_os_str().is_empty() => Some(format!("version/{}", model_name(path))),
         (Ok(inside), _) => Some(format!("version/{}", text(inside)?)),
         // `weld.onnx.data`, beside `weld.onnx`.
-        (Err(_), None) if layout(place) == Layout::File && file.starts_with(&format!("{name}.")) => {
+        (Err(_), None) if layout(version_path) == Layout::File && file.starts_with(&format!("{name}.")) => {
             Some(format!("version/{file}"))
         }
         (Err(_), Some(beside)) => text(beside),

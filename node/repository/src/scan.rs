@@ -66,10 +66,11 @@ pub struct ScannedModel {
     /// The metadata that its exporter stored beside the graph.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
-    /// Whether it computes quantisation scales over the whole batch, so that a row's result depends on the other rows.
+    /// Whether the model computes quantisation scales over the whole batch, so that a row's result depends on the other
+    /// rows.
     #[serde(default)]
     pub is_dynamically_quantized: bool,
-    /// Whether it is a classical model: of scikit-learn, or with an estimator of `ai.onnx.ml`.
+    /// Whether the model is classical: of scikit-learn, or with an estimator of `ai.onnx.ml`.
     #[serde(default)]
     pub is_classical: bool,
     /// The classes of a classical model, in the order of its scores; empty where they are unknown.

@@ -57,10 +57,15 @@ impl Stamps {
         Self(Arc::new(stamps))
     }
 
-    /// Returns these stamps plus those of the `wanted` files below `place`, if that is a directory.
-    pub(super) fn with_directory(&self, root: &Path, place: &Path, wanted: &dyn Fn(&Path) -> bool) -> Self {
+    /// Returns these stamps plus those of the `wanted` files below `relative_path`, if that is a directory.
+    pub(super) fn with_directory(
+        &self,
+        root: &Path,
+        relative_path: &Path,
+        wanted: &dyn Fn(&Path) -> bool,
+    ) -> Self {
         let mut stamps = BTreeMap::clone(&self.0);
-        let directory = root.join(place);
+        let directory = root.join(relative_path);
         let wanted = |path: &Path| path.strip_prefix(&directory).is_ok_and(wanted);
         add_directory(&mut stamps, root, &directory, DEPTH_MAX, &wanted);
         Self(Arc::new(stamps))

@@ -27,7 +27,7 @@ pub struct RepositoryVersion {
     /// The version number.
     pub version: ModelVersion,
     root: PathBuf,
-    place: PathBuf,
+    version_path: PathBuf,
     settings: PathBuf,
 }
 
@@ -43,14 +43,15 @@ impl RepositoryVersion {
     /// Returns the path of its file or directory.
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        self.root.join(&self.place)
+        self.root.join(&self.version_path)
     }
 
-    /// Returns its requirements, if it is a pipeline whose file can be read. Reads the disk.
+    /// Returns the version's requirements, if it is a pipeline whose file can be read. Reads the disk.
     #[must_use]
     pub fn pipeline(&self) -> Option<PipelineNeeds> {
         // A pipeline has no task sections.
-        PipelineNeeds::read(&self.root, &pipeline_file(&self.root, &self.place, &self.settings)?, &[]).ok()
+        PipelineNeeds::read(&self.root, &pipeline_file(&self.root, &self.version_path, &self.settings)?, &[])
+            .ok()
     }
 
     /// Checks that a repository has this version, as one kind of model with settings of that kind. Reads the disk.
@@ -79,16 +80,16 @@ impl RepositoryVersion {
     /// Returns a digest that changes with the size or modification time of any of its own files. Reads the disk.
     #[must_use]
     pub fn stamp(&self) -> String {
-        let Self { root, place, .. } = self;
-        let file = Stamps::default().with_files(root, [place.as_path()].into_iter());
-        file.with_directory(root, place, &|_| true).digest()
+        let Self { root, version_path, .. } = self;
+        let file = Stamps::default().with_files(root, [version_path.as_path()].into_iter());
+        file.with_directory(root, version_path, &|_| true).digest()
     }
 
     /// Returns a digest that changes with the files that all versions of the model share. Reads the disk.
     #[must_use]
     pub fn shared_stamp(&self) -> String {
         let settings = self.root.join(&self.settings);
-        let beside = match layout(&self.place) {
+        let beside = match layout(&self.version_path) {
             Layout::Directory => Stamps::beside_directories(&self.root, Path::new(self.name.as_str())),
             Layout::File => Stamps::default(),
         };
@@ -102,12 +103,12 @@ impl Scan {
     /// Returns the versions that this scan found. Call it before [`Self::add_cluster`].
     pub fn repository_versions(&self) -> Vec<RepositoryVersion> {
         let versions = self.models.iter().flat_map(|(name, found)| {
-            found.versions.iter().filter_map(move |(version, place)| {
+            found.versions.iter().filter_map(move |(version, version_path)| {
                 Some(RepositoryVersion {
                     name: name.clone(),
                     version: *version,
                     root: self.root.clone(),
-                    place: place.clone().ok()?,
+                    version_path: version_path.clone().ok()?,
                     settings: found.settings.clone(),
                 })
             })

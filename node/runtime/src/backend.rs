@@ -117,7 +117,8 @@ pub struct Options {
     pub threads: u32,
     /// Whether idle threads spin.
     pub spinning: bool,
-    /// The threads of an additional wide session, which comes last. Only a model that runs on the CPU gets one.
+    /// The threads of an additional wide session, which comes last, and runs one request on all cores of an idle node.
+    /// Only a model that runs on the CPU gets one.
     pub wide_threads: Option<u32>,
     /// The model's name, by which thread pools are assigned to wide sessions.
     pub name: String,

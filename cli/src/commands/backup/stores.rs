@@ -10,7 +10,7 @@ use lineside_certs::{AUTHORITY_DIRECTORY, Authority, AuthorityError, IDENTITY_DI
 use lineside_jobs::{Limits, SqliteStore};
 use lineside_records::{Member, Settings, Store};
 
-/// Returns the damaged ones among the CA, the settings files and the desired state. Read-only.
+/// Checks the CA, the settings files and the desired state without changing them, and returns the damaged files.
 pub(super) fn damaged_files(data_dir: &Path) -> Vec<(PathBuf, String)> {
     check_small_stores(data_dir)
         .into_iter()
@@ -48,7 +48,7 @@ pub(super) fn open_all(
     stores
 }
 
-/// Checks the CA, the settings files and the desired state. Missing ones are left out.
+/// Checks the CA, the settings files and the desired state. Missing files are skipped.
 fn check_small_stores(data_dir: &Path) -> Vec<(&'static str, Result<(), String>)> {
     let ca = match Authority::load(&data_dir.join(AUTHORITY_DIRECTORY)) {
         Err(AuthorityError::Missing(_)) => None,

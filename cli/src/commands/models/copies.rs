@@ -39,7 +39,7 @@ struct ReplicaSet {
     copy: ModelCopy,
     /// The members that have a replica.
     members: Vec<Holder>,
-    /// Whether it was removed from the cluster.
+    /// Whether the version was removed from the cluster.
     removed: bool,
 }
 

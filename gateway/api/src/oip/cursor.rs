@@ -119,13 +119,13 @@ impl<'a> Cursor<'a> {
         Some(dims)
     }
 
-    /// Reads an object. `member` is called with each key in UTF-8, and must read its value.
+    /// Reads an object. `field` is called with each key in UTF-8, and must read its value.
     ///
     /// # Errors
-    /// The next value is not an object, or `member` fails.
+    /// The next value is not an object, or `field` fails.
     pub(super) fn object(
         &mut self,
-        mut member: impl FnMut(&mut Self, &[u8]) -> Result<(), Fault>,
+        mut field: impl FnMut(&mut Self, &[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         self.require(b'{', "an object, {...}")?;
         if self.eat(b'}') {
@@ -142,7 +142,7 @@ impl<'a> Cursor<'a> {
                 None => return Err(self.expected("a name in quotes")),
             };
             self.require(b':', "a colon")?;
-            member(self, name)?;
+            field(self, name)?;
             if self.eat(b'}') {
                 return Ok(());
             }
@@ -225,8 +225,8 @@ impl<'a> Cursor<'a> {
 
 /// Returns the message for a duplicate key.
 #[cold]
-pub(super) fn duplicate(member: &[u8]) -> String {
-    format!("duplicate field `{}`", member.escape_ascii())
+pub(super) fn duplicate(field: &[u8]) -> String {
+    format!("duplicate field `{}`", field.escape_ascii())
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ impl Inputs {
             return Err(invalid(format!("there are more than {TENSORS_MAX} inputs")));
         }
         let mut input = PartialInput::default();
-        cursor.object(|cursor, member| self.member(&mut input, member, cursor))?;
+        cursor.object(|cursor, key| self.read_field(&mut input, key, cursor))?;
         let name = input.name.as_deref().ok_or_else(|| self.missing(&input, "name"))?;
         check_name(name)?;
         if self.headers.iter().any(|header| header.name == name) {
@@ -141,13 +141,13 @@ impl Inputs {
         }
     }
 
-    fn member<'a>(
+    fn read_field<'a>(
         &self,
         input: &mut PartialInput<'a>,
-        member: &[u8],
+        key: &[u8],
         cursor: &mut Cursor<'a>,
     ) -> Result<(), Fault> {
-        let is_duplicate = match member {
+        let is_duplicate = match key {
             b"name" => input.name.replace(cursor.string()?.into_owned()).is_some(),
             b"shape" => {
                 let dims = match cursor.dims() {
@@ -184,7 +184,7 @@ impl Inputs {
                 false
             }
         };
-        if is_duplicate { Err(self.fault(input, &duplicate(member))) } else { Ok(()) }
+        if is_duplicate { Err(self.fault(input, &duplicate(key))) } else { Ok(()) }
     }
 
     /// Decodes `data`, or keeps its raw JSON if it is not an array or its shape and datatype are not known yet.

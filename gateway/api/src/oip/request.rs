@@ -205,8 +205,8 @@ fn check_others(envelope: &Envelope<'_>) -> Result<IgnoredFields, Fault> {
 fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inputs), Fault> {
     let mut envelope = Envelope::default();
     let mut inputs = Inputs::new(beside);
-    cursor.object(|cursor, member| {
-        let is_duplicate = match member {
+    cursor.object(|cursor, key| {
+        let is_duplicate = match key {
             b"model" => set(&mut envelope.model, cursor.value()?),
             b"version" => set(&mut envelope.version, cursor.value()?),
             b"id" => set(&mut envelope.id, cursor.value()?),
@@ -223,12 +223,12 @@ fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inp
                 let value = cursor.value()?;
                 // One more than the limit, which is then reported.
                 if envelope.others.len() <= FIELDS_MAX {
-                    envelope.others.push((String::from_utf8_lossy(member).into_owned(), value));
+                    envelope.others.push((String::from_utf8_lossy(key).into_owned(), value));
                 }
                 false
             }
         };
-        if is_duplicate { Err(cursor.fault(&duplicate(member))) } else { Ok(()) }
+        if is_duplicate { Err(cursor.fault(&duplicate(key))) } else { Ok(()) }
     })?;
     cursor.end()?;
     if envelope.has_inputs { Ok((envelope, inputs)) } else { Err(cursor.fault("missing field `inputs`")) }

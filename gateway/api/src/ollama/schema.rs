@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 256 << 10;
 /// combinations.
 const STEPS_MAX: usize = 4 * BYTES_MAX;
 
-/// The keywords that constrain the members of an object or array.
+/// The keywords that constrain an object's properties or an array's items.
 const MEMBER_KEYWORDS: [&str; 6] =
     ["properties", "required", "additionalProperties", "patternProperties", "items", "prefixItems"];
 
@@ -58,7 +58,8 @@ pub(super) fn closed(schema: &str) -> Result<Value, Fault> {
 }
 
 impl<'a> Walk<'a> {
-    /// Visits subschemas that describe the same value, and returns such groups for its alternatives or members.
+    /// Visits subschemas that describe the same value, and returns such groups for its alternatives, properties or
+    /// items.
     fn visit(&mut self, mut group: Vec<&'a Value>) -> Result<Vec<Vec<&'a Value>>, Fault> {
         if let [only] = group[..]
             && is_choice(only)

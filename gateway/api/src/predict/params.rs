@@ -58,8 +58,8 @@ pub struct PredictRequest {
 }
 
 impl PredictRequest {
-    /// Decodes the params, in the worker pool if they are large. The reservation `reservation` covers the params, and then the
-    /// decoded request.
+    /// Decodes the params, in the worker pool if they are large. The reservation `reservation` covers the params, and
+    /// then the decoded request.
     ///
     /// # Errors
     /// A param is invalid, or the memory budget is exhausted.

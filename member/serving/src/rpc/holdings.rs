@@ -22,7 +22,7 @@ pub(super) fn serve(service: &MemberService, call: Incoming) -> Served {
         return Served::Done;
     };
     let records = service.records.get().and_then(Weak::upgrade);
-    let (without_standby, unready_standbys) = stations.names_here();
+    let (without_standby, unready_standbys) = stations.unprotected_stations();
     let mut holdings = Holdings {
         stations: without_standby,
         unready_standbys,

@@ -44,7 +44,7 @@ pub struct Directory {
     store: Mutex<Store>,
     pub(super) files: FileWorker,
     pub(super) gateway: OnceLock<GatewayRpc>,
-    /// The maximum number of Modbus servers that another machine could serve at the virtual IP.
+    /// The highest rank among the other machines: the number of Modbus servers that one could serve at the virtual IP.
     pub(super) best_other_rank: AtomicUsize,
     pub(super) count_images: OnceLock<CountImages>,
     /// The stations that run here, by name. The driver keeps the map up to date.
@@ -124,7 +124,7 @@ impl Directory {
 
     /// Returns the stations that would stop without this member: those without a standby, and those whose standby is
     /// not ready.
-    pub(crate) fn names_here(&self) -> (Vec<String>, Vec<String>) {
+    pub(crate) fn unprotected_stations(&self) -> (Vec<String>, Vec<String>) {
         let (stations, pairs) = (self.stations(), self.pairs());
         let without_standby = stations.keys().filter(|name| !pairs.contains_key(*name));
         let unready = pairs.iter().filter(|(_, pair)| !pair.is_dispensable());

@@ -16,7 +16,7 @@ const MESSAGE_CHARS_MAX: usize = 400;
 pub(super) const REVOKED: &str =
     "this member was revoked, and runs no station: join it again with a new identity";
 
-/// Returns the diagnostic for one problem. Every member uses the same words, so that `status` lists it once.
+/// Returns the diagnostic for one problem. Every member uses the same text, so that `status` lists it once.
 pub(super) fn diagnostic(station: &StationConfig, problem: &str) -> Diagnostic {
     Diagnostic {
         severity: Severity::Problem,
@@ -39,7 +39,7 @@ pub(super) fn not_configured(station: &StationConfig) -> String {
     )
 }
 
-/// Finds what keeps the models of a station's recipes from giving verdicts, before an inspection fails on it.
+/// Finds the problems that keep the models of a station's recipes from giving verdicts, before an inspection fails.
 pub fn of_models(
     station: &StationConfig,
     models: &[ModelInfo],
@@ -92,9 +92,9 @@ fn model_problem(
     match verdicts(model)? {
         [] => Some(format!("its model {name} gives no verdict: write [predict.verdict] into its model.toml")),
         [first, second] if first == pass && second == fail => None,
-        words => Some(format!(
+        labels => Some(format!(
             "its model {name} says {}: set `pass` and `fail` to these, in this order",
-            words.join(" or ")
+            labels.join(" or ")
         )),
     }
 }
@@ -134,7 +134,7 @@ pub(super) fn version_problem(
     let mut ran =
         models.iter().filter(|model| model.name.as_str() == name && model.version.to_string() == version);
     ran.find_map(|model| {
-        let is_inverted = verdicts(model).is_some_and(|words| words.get(1) == Some(&station.pass));
+        let is_inverted = verdicts(model).is_some_and(|labels| labels.get(1) == Some(&station.pass));
         let inverted =
             || format!("the model {name} says {} of a bad part: correct `pass` and `fail`", station.pass);
         is_inverted.then(inverted).or_else(|| double_region_problem(recipe, model))
@@ -181,8 +181,8 @@ mod tests {
 
     use super::*;
 
-    fn model_with_verdicts(words: &[&str]) -> ModelInfo {
-        let verdicts = words.iter().map(|word| (*word).to_owned()).collect();
+    fn model_with_verdicts(labels: &[&str]) -> ModelInfo {
+        let verdicts = labels.iter().map(|label| (*label).to_owned()).collect();
         let task = TaskInfo {
             section: TaskInfo::PREDICT.to_owned(),
             output: Some(TaskOutput { verdicts, ..TaskOutput::default() }),
@@ -217,7 +217,7 @@ mod tests {
             None
         );
         assert_eq!(model_problem(&station, &Recipe::of("part"), &[], true), None);
-        for (model, words) in [
+        for (model, expected) in [
             (testing::model("other", ModelState::Ready), "no node serves"),
             (testing::model("part", ModelState::Ready), "takes no images"),
             (model_with_verdicts(&[]), "gives no verdict"),
@@ -225,8 +225,8 @@ mod tests {
             (model_with_verdicts(&["good", "bad"]), "says good or bad"),
         ] {
             assert!(
-                model_problem(&station, &Recipe::of("part"), &[model], false).unwrap().contains(words),
-                "{words}"
+                model_problem(&station, &Recipe::of("part"), &[model], false).unwrap().contains(expected),
+                "{expected}"
             );
         }
     }

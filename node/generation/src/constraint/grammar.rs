@@ -177,8 +177,8 @@ impl Calls<'_> {
             None => json!({"type": "object", "properties": {}, "additionalProperties": false}),
         };
         let name = json!(tool.name);
-        let in_object = |member: &str| {
-            let parts = [r#"{"name":"#.to_owned(), format!("{name},"), format!(r#""{member}":"#)];
+        let in_object = |field: &str| {
+            let parts = [r#"{"name":"#.to_owned(), format!("{name},"), format!(r#""{field}":"#)];
             let head = if self.is_optional {
                 parts.map(|part| format!("{} {}", json!(part), self.space(" "))).join(" ")
             } else {
@@ -244,11 +244,11 @@ fn schema(mut schema: Value) -> Result<Grammar, String> {
              or enum, at most {MERGED_BYTES_MAX} are allowed"
         ));
     }
-    let Some(members) = schema.as_object_mut() else {
+    let Some(fields) = schema.as_object_mut() else {
         return Err("a schema must be a JSON object".to_owned());
     };
     let options = json!({"whitespace_pattern": r"[ \n\r\t]{1,40}", "coerce_one_of": true});
-    members.insert("x-guidance".to_owned(), options);
+    fields.insert("x-guidance".to_owned(), options);
     Ok(Grammar { text: format!("%json {schema}"), may_grow: is_merged || is_long })
 }
 
@@ -257,19 +257,19 @@ fn schema(mut schema: Value) -> Result<Grammar, String> {
 fn is_merged(schema: &Value) -> bool {
     /// The keywords that are copied for each value of an `enum`.
     const COPIED: [&str; 5] = ["additionalProperties", "items", "pattern", "prefixItems", "properties"];
-    let members = match schema {
-        Value::Object(members) => members,
+    let fields = match schema {
+        Value::Object(fields) => fields,
         Value::Array(parts) => return parts.iter().any(is_merged),
         _ => return false,
     };
-    let has = |rule: &str| members.contains_key(rule);
+    let has = |rule: &str| fields.contains_key(rule);
     // Many tools write an `allOf` with nothing but one reference.
     let has_parts =
-        |rule: &str| members.get(rule).and_then(Value::as_array).is_some_and(|parts| 1 < parts.len());
-    let rules = members.keys().filter(|name| !ANNOTATIONS.contains(&name.as_str())).count();
+        |rule: &str| fields.get(rule).and_then(Value::as_array).is_some_and(|parts| 1 < parts.len());
+    let rules = fields.keys().filter(|name| !ANNOTATIONS.contains(&name.as_str())).count();
     ["allOf", "oneOf"].into_iter().any(has_parts)
         || has("patternProperties")
         || (1 < rules && ["allOf", "oneOf", "anyOf", "$ref"].into_iter().any(has))
         || (has("enum") && COPIED.into_iter().any(has))
-        || members.values().any(is_merged)
+        || fields.values().any(is_merged)
 }

@@ -63,12 +63,12 @@ impl Message {
                 }
             }
         }
-        let members = [self.reasoning_content, self.reasoning, self.thinking];
-        let members = members.into_iter().flatten().filter_map(|member| string(&member));
+        let fields = [self.reasoning_content, self.reasoning, self.thinking];
+        let fields = fields.into_iter().flatten().filter_map(|field| string(&field));
         Ok(ChatMessage {
             role: self.role,
             content,
-            reasoning: members.chain([reasoning]).find(|reasoning| !reasoning.is_empty()),
+            reasoning: fields.chain([reasoning]).find(|reasoning| !reasoning.is_empty()),
             name: self.name.or(self.tool_name),
             tool_calls: non_empty(self.tool_calls),
             tool_call_id: self.tool_call_id,

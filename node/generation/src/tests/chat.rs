@@ -33,7 +33,7 @@ impl Response {
     }
 }
 
-/// A chat with separate reasoning; `more` adds or replaces members of its document.
+/// A chat with separate reasoning; `more` adds or replaces fields of its document.
 fn chat(script: &str, more: &Value) -> GenerateRequest {
     let mut document =
         json!({"messages": [{"role": "user", "content": "Hi"}], "reasoning_format": "separate"});

@@ -25,8 +25,8 @@ fn report() -> Value {
 }
 
 fn check(report: &Value) {
-    let members: Vec<&String> = report.as_object().unwrap().keys().collect();
-    assert_eq!(members, ["part", "count", "notes", "at"], "in the order of the schema");
+    let fields: Vec<&String> = report.as_object().unwrap().keys().collect();
+    assert_eq!(fields, ["part", "count", "notes", "at"], "in the order of the schema");
     assert!(["lid", "gear"].contains(&report["part"].as_str().unwrap()), "{report}");
     assert!((1..100).contains(&report["count"].as_u64().unwrap()), "{report}");
     let notes = report["notes"].as_array().unwrap();

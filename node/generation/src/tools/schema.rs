@@ -163,9 +163,9 @@ impl<'a> Alternative<'a> {
                 Value::Array(items) => {
                     items.iter().all(|item| meets(Some(self.keyword("items").collect()), item))
                 }
-                Value::Object(members) => {
-                    self.required().all(|key| members.contains_key(key))
-                        && members.iter().all(|(key, member)| meets(self.property(key, budget), member))
+                Value::Object(fields) => {
+                    self.required().all(|key| fields.contains_key(key))
+                        && fields.iter().all(|(key, field)| meets(self.property(key, budget), field))
                 }
                 scalar => scalar.as_f64().is_none_or(|number| {
                     bounds("minimum").all(|bound| bound <= number)

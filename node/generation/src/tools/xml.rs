@@ -125,10 +125,10 @@ fn arguments(tool: &OfferedTool, parameters: &[(&str, &str)], budget: &Budget) -
         }
         Some(allowed)
     };
-    let member = |(key, text): &(&str, &str)| {
+    let field = |(key, text): &(&str, &str)| {
         format!("{}:{}", json!(key), typed(text, &allowed(key).unwrap_or_default(), &root, budget))
     };
-    format!("{{{}}}", parameters.iter().map(member).collect::<Vec<_>>().join(","))
+    format!("{{{}}}", parameters.iter().map(field).collect::<Vec<_>>().join(","))
 }
 
 /// Converts a value to JSON. If a string is allowed, the value is a string unless it is exact JSON that meets another

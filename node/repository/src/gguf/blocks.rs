@@ -174,7 +174,7 @@ impl BlockFormat {
         }
     }
 
-    /// Whether its weights are [`Group`]s whose bias is zero.
+    /// Whether the format's weights are [`Group`]s whose bias is zero.
     pub(super) const fn is_symmetric(self) -> bool {
         matches!(self, Self::Q4_0 | Self::Q5_0 | Self::Q8_0 | Self::Iq4Nl | Self::Iq4Xs)
     }

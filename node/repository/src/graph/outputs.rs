@@ -10,14 +10,14 @@ use super::{Graph, Operation, name_hash};
 /// Operators that change only the type or shape of their first input.
 const VIEWS: [&str; 6] = ["Identity", "Cast", "Reshape", "Flatten", "Squeeze", "Unsqueeze"];
 
-/// Operators after which scores are still those of the same classes.
+/// Operators that transform scores, but keep their classes.
 const ACTIVATIONS: [&str; 4] = ["Normalizer", "Softmax", "LogSoftmax", "Sigmoid"];
 
 /// The properties of one output of a graph.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OutputFacts {
-    /// Whether it is only a copy of inputs.
+    /// Whether the output is only a copy of inputs.
     pub repeats_input: bool,
     /// The classes, if the output holds the label or the scores of a classifier.
     pub classes: Option<Arc<Classes>>,
@@ -27,7 +27,7 @@ pub struct OutputFacts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Classes {
-    /// The names, in the order of the scores that a session returns. Those of a ZipMap are sorted.
+    /// The names, in the order of the scores that a session returns. A ZipMap's names are sorted.
     pub names: Vec<String>,
     /// The names in the graph's own order if they are strings, or empty if they are integers.
     pub strings: Vec<String>,

@@ -48,13 +48,13 @@ pub struct ModelListing {
     pub(crate) placement: (u16, String),
     /// The path, within the repository, of the settings that all versions share. The file may not exist.
     pub(crate) settings: PathBuf,
-    /// The files that its settings refer to.
+    /// The files that the model's settings refer to.
     pub(crate) named: Vec<String>,
     /// Files at the top of the repository whose names begin with the model's and a dot.
     pub(crate) files: Vec<OsString>,
     /// The stamps of the files that all versions share, for each layout.
     pub(crate) shared_stamps: BTreeMap<Layout, Stamps>,
-    /// The stamps of the versions that were inspected, to detect changes.
+    /// The stamps of the versions that [`Scan::look_at`] has stamped, to detect changes.
     pub(crate) stamps: BTreeMap<ModelVersion, Stamps>,
 }
 
@@ -77,28 +77,28 @@ impl Scan {
         self.models.get(name)?.policy.as_ref()
     }
 
-    /// Returns a model's versions with their stamps, which are empty for a version that was not inspected.
+    /// Returns a model's versions with their stamps, which are empty for a version that was not stamped.
     pub fn of(&self, name: &ModelName) -> BTreeMap<ModelVersion, Stamps> {
-        let Some(found) = self.models.get(name) else { return BTreeMap::new() };
-        let stamps = |version| found.stamps.get(version).cloned().unwrap_or_default();
-        found.versions.keys().map(|version| (*version, stamps(version))).collect()
+        let Some(listing) = self.models.get(name) else { return BTreeMap::new() };
+        let stamps = |version| listing.stamps.get(version).cloned().unwrap_or_default();
+        listing.versions.keys().map(|version| (*version, stamps(version))).collect()
     }
 
     /// Records the stamps of these versions, unless they are already recorded.
     pub fn look_at(&mut self, name: &ModelName, versions: impl IntoIterator<Item = ModelVersion>) {
-        let Some(found) = self.models.get_mut(name) else { return };
+        let Some(listing) = self.models.get_mut(name) else { return };
         for version in versions {
-            if found.stamps.contains_key(&version) {
+            if listing.stamps.contains_key(&version) {
                 continue;
             }
             let id = VersionId { name: name.clone(), version };
             if let Some(copy) = self.copies.get_mut(&id) {
                 copy.look_at(name, [version]);
-                found.stamps.insert(version, copy.stamps(&id).cloned().unwrap_or_default());
-            } else if let Some(Ok(place)) = found.versions.get(&version) {
-                let place = place.clone();
-                let stamps = found.stamps_of(&self.root, name, &place);
-                found.stamps.insert(version, stamps);
+                listing.stamps.insert(version, copy.stamps(&id).cloned().unwrap_or_default());
+            } else if let Some(Ok(version_path)) = listing.versions.get(&version) {
+                let version_path = version_path.clone();
+                let stamps = listing.stamps_of(&self.root, name, &version_path);
+                listing.stamps.insert(version, stamps);
             }
         }
     }
@@ -121,31 +121,31 @@ impl Scan {
     /// Returns the models of a pipeline's steps. Empty if the version is not a pipeline, or its file cannot be read.
     pub fn step_models(&self, id: &VersionId) -> Vec<(ModelName, Option<ModelVersion>)> {
         let Self { root, models, schema, .. } = self.copies.get(id).unwrap_or(self);
-        let needs = models.get(&id.name).and_then(|found| {
-            let place = found.versions.get(&id.version)?.as_ref().ok()?;
-            PipelineNeeds::read(root, &pipeline_file(root, place, &found.settings)?, schema).ok()
+        let needs = models.get(&id.name).and_then(|listing| {
+            let version_path = listing.versions.get(&id.version)?.as_ref().ok()?;
+            PipelineNeeds::read(root, &pipeline_file(root, version_path, &listing.settings)?, schema).ok()
         });
         needs.map(|needs| needs.models).unwrap_or_default()
     }
 
     /// Finds the files of a version of this repository, whether or not they fit each other.
     pub(crate) fn locate(&self, id: &VersionId) -> Result<Files, String> {
-        let found = self.models.get(&id.name);
-        let found = found.and_then(|found| Some((found, found.versions.get(&id.version)?)));
-        let (found, place) = found.ok_or_else(|| "it is gone".to_owned())?;
-        let place = place.as_ref().map_err(String::clone)?;
-        let pipeline = pipeline_file(&self.root, place, &found.settings);
-        let model = model_file(&self.root, place, pipeline.as_deref());
+        let listing = self.models.get(&id.name);
+        let listing = listing.and_then(|listing| Some((listing, listing.versions.get(&id.version)?)));
+        let (listing, version_path) = listing.ok_or_else(|| "it is gone".to_owned())?;
+        let version_path = version_path.as_ref().map_err(String::clone)?;
+        let pipeline = pipeline_file(&self.root, version_path, &listing.settings);
+        let model = model_file(&self.root, version_path, pipeline.as_deref());
         let settings =
-            pipeline.or_else(|| self.own_settings(place)).unwrap_or_else(|| found.settings.clone());
-        let model = model.map_err(|reason| self.with_settings_error(place, &settings, reason))?;
+            pipeline.or_else(|| self.own_settings(version_path)).unwrap_or_else(|| listing.settings.clone());
+        let model = model.map_err(|reason| self.with_settings_error(version_path, &settings, reason))?;
         Ok(Files { repository: self.root.clone(), model, settings, checked: None })
     }
 
     /// Appends any settings error to the reason why a directory has no model, because the settings may be meant as a
     /// pipeline.
-    pub(super) fn with_settings_error(&self, place: &Path, settings: &Path, reason: String) -> String {
-        let directory = self.root.join(place);
+    pub(super) fn with_settings_error(&self, version_path: &Path, settings: &Path, reason: String) -> String {
+        let directory = self.root.join(version_path);
         if reason == LINK_OUTSIDE || !directory.is_dir() || has_model_file(&directory) {
             return reason;
         }
@@ -158,13 +158,13 @@ impl Scan {
 
     /// Returns the version's own settings file, if it has one. It overrides the model's, so a rollback restores the
     /// settings too.
-    pub(crate) fn own_settings(&self, place: &Path) -> Option<PathBuf> {
-        let own = place.join(SETTINGS_FILES[0]);
+    pub(crate) fn own_settings(&self, version_path: &Path) -> Option<PathBuf> {
+        let own = version_path.join(SETTINGS_FILES[0]);
         fs::symlink_metadata(self.root.join(&own)).is_ok().then_some(own)
     }
 
-    /// Whether nothing has changed since an earlier scan. Stamps are compared only for versions that both scans
-    /// inspected.
+    /// Whether nothing has changed since an earlier scan. Stamps are compared only for versions that both scans have
+    /// stamped.
     pub fn is_as(&self, before: &Self) -> bool {
         let same = |(now, then): (&ModelListing, &ModelListing)| {
             let mut stamp_pairs =
@@ -180,49 +180,52 @@ impl Scan {
 
     /// Reads a model's version policy, placement and referenced files from its settings.
     pub(super) fn read_settings(&mut self, name: &ModelName) {
-        let Some(found) = self.models.get_mut(name) else { return };
-        if !found.versions.values().any(Result::is_ok) {
+        let Some(listing) = self.models.get_mut(name) else { return };
+        if !listing.versions.values().any(Result::is_ok) {
             return;
         }
-        found.settings = settings_place(&self.root, name);
+        listing.settings = settings_place(&self.root, name);
         // A pipeline's only settings are its own file, so the newest version determines the version policy.
-        let newest = found.versions.values().flatten().next_back();
-        let pipeline = newest.and_then(|place| pipeline_file(&self.root, place, &found.settings));
+        let newest = listing.versions.values().flatten().next_back();
+        let pipeline =
+            newest.and_then(|version_path| pipeline_file(&self.root, version_path, &listing.settings));
         let read = |file: &Path| Source::read(&self.root, file, self.schema).ok();
         let own = pipeline.and_then(|file| read(&file));
-        let shared = read(&found.settings);
-        let says_versions = |(_, own): &(Source, Settings)| own.versions != Versions::default();
+        let shared = read(&listing.settings);
+        let has_version_policy = |(_, own): &(Source, Settings)| own.versions != Versions::default();
         // Invalid settings are reported when the model is loaded.
-        let Some((_, settings)) = own.filter(says_versions).or(shared) else { return };
-        found.named = files_of(&settings);
-        found.placement = (settings.copies, settings.place.clone());
+        let Some((_, settings)) = own.filter(has_version_policy).or(shared) else { return };
+        listing.named = files_of(&settings);
+        listing.placement = (settings.copies, settings.place.clone());
         for version in policy::named(&settings.versions) {
-            let place = Path::new(name.as_str()).join(version.to_string());
+            let version_path = Path::new(name.as_str()).join(version.to_string());
             // The version may exist without being listed, if the model has very many.
-            found.versions.entry(version).or_insert_with(|| {
-                if self.root.join(&place).is_dir() {
-                    return Ok(place);
+            listing.versions.entry(version).or_insert_with(|| {
+                if self.root.join(&version_path).is_dir() {
+                    return Ok(version_path);
                 }
                 Err(format!(
                     "the settings of {name} name version {version}, and there is no {name}/{version}/{MODEL_FILE}"
                 ))
             });
         }
-        found.policy = Some(settings.versions);
+        listing.policy = Some(settings.versions);
     }
 }
 
 impl ModelListing {
-    /// Computes the stamps of the version at `place`.
-    fn stamps_of(&mut self, root: &Path, name: &ModelName, place: &Path) -> Stamps {
-        if let Some(file) = pipeline_file(root, place, &self.settings) {
+    /// Computes the stamps of the version at `version_path`.
+    fn stamps_of(&mut self, root: &Path, name: &ModelName, version_path: &Path) -> Stamps {
+        if let Some(file) = pipeline_file(root, version_path, &self.settings) {
             return pipeline_stamps(root, &file);
         }
-        let Ok(Some(export)) = Export::of_version(root, place) else {
-            return self.shared_stamps(root, name, place).with_directory(root, place, &|_| true);
+        let Ok(Some(export)) = Export::of_version(root, version_path) else {
+            return self
+                .shared_stamps(root, name, version_path)
+                .with_directory(root, version_path, &|_| true);
         };
-        let shared_stamps = match layout(place) {
-            Layout::Directory => self.shared_stamps(root, name, place).clone(),
+        let shared_stamps = match layout(version_path) {
+            Layout::Directory => self.shared_stamps(root, name, version_path).clone(),
             // Among the files at the repository's root, only its settings and the files they name belong to a folder.
             Layout::File => {
                 let named = self.named.iter().map(|file| self.settings.with_file_name(file));
@@ -231,13 +234,13 @@ impl ModelListing {
                 Stamps::default().with_files(root, files.iter().map(PathBuf::as_path))
             }
         };
-        shared_stamps.with_directory(root, place, &|path| export.includes(path))
+        shared_stamps.with_directory(root, version_path, &|path| export.includes(path))
     }
 
     /// Returns the stamps of the files that versions share, computed once for each layout.
-    fn shared_stamps(&mut self, root: &Path, name: &ModelName, place: &Path) -> &Stamps {
+    fn shared_stamps(&mut self, root: &Path, name: &ModelName, version_path: &Path) -> &Stamps {
         let Self { files, named, settings, .. } = self;
-        self.shared_stamps.entry(layout(place)).or_insert_with(|| {
+        self.shared_stamps.entry(layout(version_path)).or_insert_with(|| {
             // Files that the settings name are beside them, or in the model's directory.
             let named = named.iter().flat_map(|file| {
                 [settings.with_file_name(file), Path::new(name.as_str()).join(file), PathBuf::from(file)]
@@ -245,7 +248,7 @@ impl ModelListing {
             let named = named.filter(|file| !is_unowned(file));
             let common: Vec<PathBuf> = named.chain(settings_files(settings)).collect();
             let common = common.iter().map(PathBuf::as_path);
-            match layout(place) {
+            match layout(version_path) {
                 Layout::Directory => {
                     Stamps::beside_directories(root, Path::new(name.as_str())).with_files(root, common)
                 }

@@ -33,9 +33,11 @@ impl Files {
     /// A weights file is classified as belonging to another graph or framework.
     pub fn check_weights(&self, weights: &[PathBuf]) -> Result<(), String> {
         let folder = folder_of_graph(&self.repository, &self.model);
-        let place = folder.strip_prefix(&self.repository).ok();
-        let place = place.filter(|_| !weights.is_empty() && folder != self.repository);
-        let Some(Ok(Some(export))) = place.map(|place| Export::of_version(&self.repository, place)) else {
+        let version_path = folder.strip_prefix(&self.repository).ok();
+        let version_path = version_path.filter(|_| !weights.is_empty() && folder != self.repository);
+        let Some(Ok(Some(export))) =
+            version_path.map(|version_path| Export::of_version(&self.repository, version_path))
+        else {
             return Ok(());
         };
         let is_included = |file: &&PathBuf| {

@@ -34,7 +34,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Whether it is a field of the outermost message.
+    /// Whether this is a field of the outermost message.
     pub(super) fn is_top_level(self) -> bool {
         self.depth == 1
     }

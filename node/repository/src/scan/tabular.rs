@@ -127,7 +127,7 @@ impl TabularGraph {
         }
     }
 
-    /// Whether it is a classical model. The opset does not tell: tf2onnx imports `ai.onnx.ml` for every model.
+    /// Whether the graph is a classical model. The opset does not tell: tf2onnx imports `ai.onnx.ml` for every model.
     pub(super) fn is_classical(&self, producer: &str) -> bool {
         self.has_estimator || producer == SKL2ONNX
     }

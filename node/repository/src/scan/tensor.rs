@@ -152,7 +152,7 @@ impl Tensor {
         self.float_head.truncate(NUMBERS_MAX * size_of::<f32>());
     }
 
-    /// Returns its name, quoted for a message.
+    /// Returns the tensor's name, quoted for a message.
     pub(super) fn quoted_name(&self) -> String {
         quoted_name(&self.name)
     }
@@ -235,7 +235,7 @@ impl Tensor {
         Ok(External { tensor: self.quoted_name(), location: location.clone(), offset, bytes })
     }
 
-    /// Returns its elements if it is a small INT64 tensor, which may be a shape.
+    /// Returns the elements if this is a small INT64 tensor, which may be a shape.
     pub(super) fn small_integers(&self) -> Option<Vec<i64>> {
         let elements = usize::try_from(self.elements()).ok().filter(|elements| *elements <= NUMBERS_MAX)?;
         if self.kind != INT64 {
@@ -266,7 +266,7 @@ impl Tensor {
         Literal { dims: self.dims.clone(), elements }
     }
 
-    /// Returns its elements if it is a list of integers or strings, which may be a classifier's classes.
+    /// Returns the elements if this is a 1-D tensor of integers or strings, which may be a classifier's classes.
     pub(super) fn take_labels(&mut self) -> Option<Labels> {
         if self.dims.len() != 1 || !matches!(self.kind, INT32 | INT64 | STRING) {
             return None;

@@ -153,7 +153,8 @@ pub(super) struct UsableProvider {
     pub(super) name: &'static str,
     /// `None` for the CPU, which needs no registration.
     provider: Option<ExecutionProviderDispatch>,
-    /// The configuration for a wide session, if the provider has its own threads.
+    /// The configuration for a wide session (one that runs a request on all cores), if the provider has its own
+    /// threads.
     wide: Option<ExecutionProviderDispatch>,
     pub(super) precision: Option<Precision>,
     /// Whether the provider runs on a device with its own memory, which holds a copy of the weights for each session.
@@ -161,6 +162,8 @@ pub(super) struct UsableProvider {
 }
 
 impl UsableProvider {
+    /// Registers the provider with a session's builder.
+    ///
     /// # Errors
     /// The provider's libraries are missing, or its driver does not start.
     pub(super) fn register(&self, builder: &mut SessionBuilder, is_wide: bool) -> ort::Result<()> {

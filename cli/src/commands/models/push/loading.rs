@@ -1,4 +1,4 @@
-//! Waits until a pushed version has loaded, or is known not to.
+//! Waits until a pushed version has loaded, or until it is clear that it will not load.
 
 use std::time::Duration;
 

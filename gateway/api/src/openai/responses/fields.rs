@@ -43,7 +43,7 @@ pub const RESPONSES_FIELDS: &[Field] = &[
     Field::ignored("user", CALLER),
 ];
 
-/// The members of `reasoning`.
+/// The fields of `reasoning`.
 pub(super) const REASONING_FIELDS: &[Field] = &[
     Field::rejected("context", &["\"auto\""], "the chat template decides which earlier reasoning it keeps"),
     Field::honoured("effort"),
@@ -52,7 +52,7 @@ pub(super) const REASONING_FIELDS: &[Field] = &[
     Field::ignored("summary", "the reasoning is returned in full"),
 ];
 
-/// The members of `text`.
+/// The fields of `text`.
 pub(super) const TEXT_FIELDS: &[Field] = &[
     Field::honoured("format"),
     Field::ignored("verbosity", "it is a hint for OpenAI's own models, which no chat template is given"),

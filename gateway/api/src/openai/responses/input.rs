@@ -151,8 +151,8 @@ pub(super) fn messages(
 
 impl<'a> Chat<'a> {
     fn add(&mut self, item: Item<'a>, path: &str) -> Result<(), Fault> {
-        let missing = |member: &str| invalid(format!("{path}.{member} is missing"));
-        let text = |json, member: &str| text_of(json, &format_args!("{path}.{member}"));
+        let missing = |field: &str| invalid(format!("{path}.{field} is missing"));
+        let text = |json, field: &str| text_of(json, &format_args!("{path}.{field}"));
         match item.kind() {
             "message" => {
                 let role = role_of(&item.role.ok_or_else(|| missing("role"))?, path)?;
@@ -261,7 +261,7 @@ fn content_of(json: &RawValue, path: &dyn Display) -> Result<Content, Fault> {
     let mut content = Content::default();
     for (index, part) in array(json, path, "a string or an array of parts")?.into_iter().enumerate() {
         let part: Part = object(part, format_args!("{path}[{index}]"))?;
-        let missing = |member: &str| invalid(format!("{path}[{index}].{member} is missing"));
+        let missing = |field: &str| invalid(format!("{path}[{index}].{field} is missing"));
         match part.kind.as_deref().unwrap_or("text") {
             "input_text" | "output_text" | "text" | "reasoning_text" | "summary_text" | "refusal" => {
                 append(&mut content.text, "\n", &part.text.ok_or_else(|| missing("text"))?);

@@ -109,7 +109,8 @@ impl ItemBody {
 }
 
 impl Part {
-    /// Returns its item for a later request's `input`, without the log probabilities, which are far larger than the text.
+    /// Returns this output as an item for a later request's `input`, without the log probabilities, which are far
+    /// larger than the text.
     pub(super) fn as_input(&self) -> Box<RawValue> {
         raw(&match self {
             Self::ReasoningText { text } => json!({"type": "reasoning", "content": text}),

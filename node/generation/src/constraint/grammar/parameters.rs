@@ -212,8 +212,8 @@ fn self_contained(mut schema: Value, root: &Value) -> Result<Value, String> {
         references.renumber(&mut definition);
         definitions.insert(number.to_string(), definition);
     }
-    if let Some(members) = schema.as_object_mut().filter(|_| !definitions.is_empty()) {
-        members.insert("$defs".to_owned(), Value::Object(definitions));
+    if let Some(fields) = schema.as_object_mut().filter(|_| !definitions.is_empty()) {
+        fields.insert("$defs".to_owned(), Value::Object(definitions));
     }
     Ok(schema)
 }
@@ -237,7 +237,7 @@ impl References {
             *reference = format!("#/$defs/{number}");
         }
         match schema {
-            Value::Object(members) => members.values_mut().for_each(|member| self.renumber(member)),
+            Value::Object(fields) => fields.values_mut().for_each(|field| self.renumber(field)),
             Value::Array(items) => items.iter_mut().for_each(|item| self.renumber(item)),
             _ => {}
         }

@@ -44,7 +44,7 @@ pub(super) fn top_k(call: &Call<'_>) -> Shapes {
 }
 
 pub(super) fn softmax(call: &Call<'_>) -> Shapes {
-    // Before opset 13, it flattens its input from its axis on.
+    // Before opset 13, Softmax flattens its input from `axis` on.
     if call.opset < 13 { from_axis(call, call.int("axis", 1)) } else { along_axis(call) }
 }
 
@@ -59,11 +59,11 @@ pub(super) fn layer_norm(call: &Call<'_>) -> Shapes {
 }
 
 pub(super) fn channel_norm(call: &Call<'_>) -> Shapes {
-    // In training, the statistics are those of the batch. Before opset 14, further outputs turn it on.
+    // Training mode computes statistics over the batch. Before opset 14, further outputs turn that mode on.
     from_axis(call, 1).filter(|_| call.int("training_mode", 0) == 0 && call.operation.outputs.len() == 1)
 }
 
-/// For an operator that mixes all axes from this one on.
+/// The rule for an operator that mixes all axes from `axis` on.
 fn from_axis(call: &Call<'_>, axis: i64) -> Shapes {
     let shape = call.shape(0)?;
     row_axis(&shape[index(axis, shape.len())?..]).is_none().then(|| vec![shape.to_vec()])
@@ -146,13 +146,14 @@ pub(super) fn global_pool(call: &Call<'_>) -> Shapes {
     Some(vec![[outer, &vec![Dim::Fixed(1); spatial.len()]].concat()])
 }
 
-/// For an operator that keeps only the first axis and the rank.
+/// The rule for an operator that keeps only the first axis and the rank.
 pub(super) fn per_image(call: &Call<'_>) -> Shapes {
     let (batch, rest) = call.shape(0)?.split_at_checked(1)?;
     Some(vec![[batch, &vec![Dim::Unknown; rest.len()]].concat()])
 }
 
-/// The sizes matter for a later `Reshape` to `[-1, features]`, which keeps rows only if the features are a whole row.
+/// The rule for convolution and pooling. The output sizes matter for a later `Reshape` to `[-1, features]`, which keeps
+/// rows only if the features are a whole row.
 fn windowed(call: &Call<'_>, channels: Dim, kernel: &[Dim]) -> Shapes {
     let [batch, _, spatial @ ..] = call.shape(0)? else { return None };
     let windows = |axis: usize| {
@@ -188,8 +189,8 @@ pub(super) fn resize(call: &Call<'_>) -> Shapes {
         b"tf_half_pixel_for_nn" => is_nearest && call.text("nearest_mode") == b"floor",
         _ => false,
     };
-    // Below four axes, it also interpolates along the first, where a neighbour's NaN propagates despite its weight of
-    // 0.
+    // Below four axes, `Resize` also interpolates along the first, where a neighbour's NaN propagates despite its
+    // weight of 0.
     let is_per_image = (is_nearest || shape.len() >= 4) && row_axis(shape).is_none_or(|axis| axis == 0);
     let is_plain = !call.has("axes") && matches!(call.text("keep_aspect_ratio_policy"), b"" | b"stretch");
     if !(keeps_unscaled_axes && is_per_image && is_plain) {
