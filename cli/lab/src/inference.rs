@@ -45,7 +45,7 @@ pub(crate) struct Sequence {
 /// A well-formed reply. A broken connection or a malformed response is an `Err` instead.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ModelReply {
-    Success {
+    Answer {
         /// The elements of the requested output.
         values: Vec<f32>,
         /// The node that ran the request, or empty if the response names none.
@@ -193,7 +193,7 @@ pub(crate) async fn infer_quic(
     match request.send().await {
         Ok(response) => {
             let values = response.output(inference.output)?.to_vec::<f32>()?;
-            Ok(ModelReply::Success {
+            Ok(ModelReply::Answer {
                 values,
                 node: response.node.to_string(),
                 version: Some(response.version.0),
@@ -224,7 +224,7 @@ fn to_reply(decoded: InferResponse, output: &str, node: String) -> anyhow::Resul
     let found = decoded.outputs.into_iter().find(|found| found.name == output);
     let values = found.with_context(|| format!("the response has no {output}"))?.data;
     let version = decoded.model_version.and_then(|version| version.parse().ok());
-    Ok(ModelReply::Success { values, node, version })
+    Ok(ModelReply::Answer { values, node, version })
 }
 
 fn node(response: &HttpAnswer) -> String {
@@ -323,7 +323,7 @@ mod tests {
     fn outputs_and_typed_errors_are_parsed_and_anything_else_fails() {
         let sum =
             r#"{"model_version":"3","outputs":[{"name":"x","data":[9]},{"name":"sum","data":[4.0,6.0]}]}"#;
-        let success = |version| ModelReply::Success { values: vec![4.0, 6.0], node: "press".into(), version };
+        let success = |version| ModelReply::Answer { values: vec![4.0, 6.0], node: "press".into(), version };
         assert_eq!(read_http(&response(200, sum), "sum").unwrap(), success(Some(3)));
         let busy = r#"{"error":"full","code":"BUSY","executed":"no","retryable":true}"#;
         let fault = ModelReply::Fault { code: "BUSY".into(), executed: Executed::No, retryable: true };

@@ -200,10 +200,8 @@ async fn send(
         (Endpoint::Http(_), None) => return (Err("no connection".to_owned()), None),
     };
     match reply {
-        Ok(Ok(ModelReply::Success { values, .. })) if values == [a[0] + b[0], a[1] + b[1]] => {
-            (Ok(()), caller)
-        }
-        Ok(Ok(ModelReply::Success { .. })) => (Err("WRONG".to_owned()), caller),
+        Ok(Ok(ModelReply::Answer { values, .. })) if values == [a[0] + b[0], a[1] + b[1]] => (Ok(()), caller),
+        Ok(Ok(ModelReply::Answer { .. })) => (Err("WRONG".to_owned()), caller),
         Ok(Ok(ModelReply::Fault { code, .. })) => (Err(code), caller),
         Ok(Err(error)) => (Err(format!("LOST: {error:#}")), None),
         Err(_) => (Err("LOST: no response in time".to_owned()), None),

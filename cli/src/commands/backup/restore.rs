@@ -23,8 +23,8 @@ use crate::{
 
 const NOTHING_RESTORED: &str = "nothing was restored";
 
-const OLD_MACHINE_WARNING: &str = "warning: keep the old machine off. It stops its stations only when it reaches another \
-    member. Until then, only the check for a second writer protects the PLC.";
+const OLD_MACHINE_WARNING: &str = "warning: keep the old machine off. It stops its stations only when it reaches \
+    another member. Until then, only the check for a second writer protects the PLC.";
 
 /// `lineside restore`.
 #[derive(Debug, Args)]

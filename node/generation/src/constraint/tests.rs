@@ -97,9 +97,9 @@ fn check_masks(tokenizer: &Arc<TextTokenizer>) {
         "required": ["part", "defects", "remark", "next"],
         "additionalProperties": false,
     });
-    let completion = r#"{"part": "lid of the left gearbox", "defects": [{"kind": "scratch", "depth": 0.25}, {"kind": "dent",
+    let answer = r#"{"part": "lid of the left gearbox", "defects": [{"kind": "scratch", "depth": 0.25}, {"kind": "dent",
         "depth": 1.5}], "remark": "Zwei Kratzer, 壳体 in Ordnung; look \"again\" tomorrow.", "next": "2026-12-24T08:00:00Z"}"#;
-    let tokens = tokenizer.encode(completion, false).unwrap();
+    let tokens = tokenizer.encode(answer, false).unwrap();
     let start = Instant::now();
     let mut first = compiled(&constraints, &schema).unwrap();
     let prepared = start.elapsed();

@@ -35,8 +35,7 @@ impl Files {
         let folder = folder_of_graph(&self.repository, &self.model);
         let version_path = folder.strip_prefix(&self.repository).ok();
         let version_path = version_path.filter(|_| !weights.is_empty() && folder != self.repository);
-        let Some(Ok(Some(export))) =
-            version_path.map(|version_path| Export::of_version(&self.repository, version_path))
+        let Some(Ok(Some(export))) = version_path.map(|path| Export::of_version(&self.repository, path))
         else {
             return Ok(());
         };

@@ -157,8 +157,8 @@ fn validate_file(directory: &Path, external: &External) -> Result<Weights, ScanE
 
 /// Validates a location as a plain relative path within the model's directory.
 fn relative_path(location: &str) -> Result<PathBuf, String> {
-    const LOCATION_REMEDY: &str = "weights must be in the model's own directory; put the file there and export the model \
-        with its plain name";
+    const LOCATION_REMEDY: &str = "weights must be in the model's own directory; put the file there and export the \
+        model with its plain name";
     if location.contains(MEMORY_MARKER) {
         return Err(
             "which is an address in memory, not a file: the model tries to read memory that it does not own"

@@ -150,7 +150,7 @@ impl SequenceCaller {
             let reply =
                 shared.send(self.protocol, self.gateway, &inference, left, Self::attempt_timeout(left)).await;
             let ended = match reply {
-                Ok(ModelReply::Success { values, node, .. }) => {
+                Ok(ModelReply::Answer { values, node, .. }) => {
                     break self.check_total(number, &values, &shared.name(&node));
                 }
                 Ok(ModelReply::Fault { code, executed: Executed::No, retryable: true }) => {
@@ -219,7 +219,7 @@ impl SequenceCaller {
             let inference = Self::inference(&state, 0.0);
             let left = request.time_left();
             let ended = match shared.send(self.protocol, gateway, &inference, left, left + GRACE).await {
-                Ok(ModelReply::Success { values, node, .. }) => {
+                Ok(ModelReply::Answer { values, node, .. }) => {
                     shared.tally().looked_up += 1;
                     let total = values.first().copied().unwrap_or(f32::NAN);
                     let what = format!("{} had {}, and has {total} after {number} once", state.id, state.sum);

@@ -114,7 +114,7 @@ pub(super) async fn run_request(shared: Arc<Shared>, number: u64) {
 fn check_sum(shared: &Shared, inference: &Inference, sum: [f32; 2], reply: ModelReply) -> Ended {
     let Inference { model, inputs, .. } = inference;
     match reply {
-        ModelReply::Success { values, node, version } => {
+        ModelReply::Answer { values, node, version } => {
             let (node, version) = (shared.name(&node), version.unwrap_or_default());
             // Each version of this model adds its version number to the sum.
             let offset = if *model == PUSHED_MODEL { version as f32 } else { 0.0 };

@@ -110,7 +110,7 @@ async fn check_responses(shared: &Shared, newest: u64) -> Result<(), String> {
     // One round for each node, since idle nodes are chosen in turn.
     for (protocol, gateway) in routes.flat_map(|route| [route; NODES.len()]) {
         // Failed requests are ignored here: the other callers count those.
-        if let Ok(ModelReply::Success { values, node, version }) =
+        if let Ok(ModelReply::Answer { values, node, version }) =
             shared.send(protocol, gateway, &inference, DEADLINE, DEADLINE).await
             && (version != Some(newest) || values != [newest as f32; 2])
         {
