@@ -123,6 +123,7 @@ impl Draft<'_> {
         if exact.is_some() && exact != whole {
             check_limit(exact)?;
             self.registry.set_key_limit(key.id, exact, self.now);
+            self.registry.check_key_room().map_err(|_| AuthorityError::TooManyKeys)?;
         }
         let trust = Some(self.publish()?);
         self.lines.push(Line {
@@ -142,6 +143,7 @@ impl Draft<'_> {
         let Some((name, before)) = self.registry.set_key_limit(id, limit, self.now) else {
             return Err(AuthorityError::ApiKey(format!("the key {id} is unknown, expired or revoked")));
         };
+        self.registry.check_key_room().map_err(|_| AuthorityError::TooManyKeys)?;
         let [before, after] = [before, limit].map(|it| it.map_or("default".to_owned(), |it| it.to_string()));
         let trust = Some(self.publish()?);
         self.lines.push(Line {

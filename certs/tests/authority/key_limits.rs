@@ -1,8 +1,8 @@
 //! Updates of the rate limits of API keys, across CA hosts, restores and releases.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs, iter, time::Duration};
 
-use lineside_certs::{ApiKeyId, ApiKeyOrder, Trust};
+use lineside_certs::{ApiKeyId, ApiKeyOrder, AuthorityError, Trust};
 use lineside_wire::{ApiKey, KeyLimit};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -121,4 +121,23 @@ fn hosts_and_restores_converge_on_the_last_update_unless_the_key_is_revoked() {
         assert!((0..6).any(|_| exchange() == 0), "seed {seed}: the hosts keep publishing");
         assert!(hosts.iter().all(|host| limits(&trust(host)) == expected), "seed {seed}");
     }
+}
+
+#[test]
+fn revisions_count_toward_the_size_of_the_keys() {
+    let ca = TestCa::new();
+    let add = |patterns: usize| {
+        let (models, methods) = (vec!["m".repeat(128); patterns], vec!["infer".to_owned()]);
+        let order =
+            ApiKeyOrder { name: "shop".to_owned(), models, methods, lifetime: None, rate: None, burst: None };
+        ca.authority.create_key(&order, ca.now).ok().map(|key| key.id())
+    };
+    let ids: Vec<_> = [16, 1].into_iter().flat_map(|patterns| iter::from_fn(move || add(patterns))).collect();
+    let update = |id: &ApiKeyId| ca.authority.update_key("anna", *id, limit("30/min"), ca.now);
+    // Less than one key's room is left.
+    let rejected =
+        ids.iter().take(5).find(|id| matches!(update(id), Err(AuthorityError::TooManyKeys))).unwrap();
+    assert_eq!(limits(&trust(&ca))[rejected], None);
+    ca.authority.revoke_key(ids[5], ca.now).unwrap();
+    update(rejected).unwrap();
 }

@@ -8,8 +8,8 @@ use crate::{gateway_method, method};
 /// The maximum number of keys in a cluster. They are included in the trust list, which must fit in a response.
 pub const API_KEYS_MAX: usize = 1024;
 
-/// The maximum encoded size of all keys in a trust list, which must fit in a response even with the maximum number of
-/// revocations.
+/// The maximum encoded size of all keys and their revisions in a trust list, which must fit in a response even with the
+/// maximum number of revocations.
 ///
 /// This allows [`API_KEYS_MAX`] keys of 400 bytes each. A key with typical patterns takes about 180.
 pub const API_KEYS_BYTES_MAX: usize = 400 << 10;

@@ -100,6 +100,9 @@ fn is_past(ends: Option<u64>, now: u64) -> bool {
 /// The maximum encoded size of a key in bytes, excluding its name and patterns.
 const KEY_BYTES: usize = 120;
 
+/// The maximum encoded size of a key's revision, in bytes.
+const REVISION_BYTES: usize = 66;
+
 /// The maximum encoding overhead of a string, in bytes.
 const TEXT_BYTES: usize = 2;
 
@@ -118,13 +121,24 @@ impl Registry {
         if keys.len() > API_KEYS_MAX {
             keys.retain(|entry| !is_past(entry.expires, now));
         }
-        let bytes: usize = keys.iter().map(Entry::bytes).sum();
-        if keys.len() <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX {
-            self.keys = keys;
-        } else {
-            return Err(TooManyKeys);
-        }
+        self.check_room(&keys)?;
+        self.keys = keys;
         Ok(())
+    }
+
+    /// Checks that the keys still fit in a trust list, after one of them got a revision.
+    pub(in crate::authority) fn check_key_room(&self) -> Result<(), TooManyKeys> {
+        self.check_room(&self.keys)
+    }
+
+    fn check_room(&self, keys: &[Entry]) -> Result<(), TooManyKeys> {
+        let bytes: usize = keys.iter().map(|entry| entry.bytes() + self.revision_bytes(entry.id)).sum();
+        if keys.len() <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX { Ok(()) } else { Err(TooManyKeys) }
+    }
+
+    /// A revision counts toward the size of the keys, because earlier releases accept no longer trust list.
+    fn revision_bytes(&self, id: [u8; 8]) -> usize {
+        if self.key_revisions.contains_key(&id) { REVISION_BYTES } else { 0 }
     }
 
     /// Sets the limit of a key that has not expired. Returns the key's name and its previous limit, or `None` if there is
@@ -237,7 +251,8 @@ impl Registry {
         let mut count = 0;
         let mut bytes = 0;
         let fits = |(id, key): (&[u8; 8], &ApiKey)| {
-            (count, bytes) = (count + 1, bytes + bytes_of(&key.name, &key.models, &key.methods));
+            count += 1;
+            bytes += bytes_of(&key.name, &key.models, &key.methods) + self.revision_bytes(*id);
             (count <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX).then_some(*id)
         };
         let kept: Vec<[u8; 8]> = self.listed_keys(now).live.iter().map_while(fits).collect();
@@ -251,7 +266,16 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU32;
+
     use super::*;
+
+    #[test]
+    fn the_longest_revision_has_the_bytes_that_it_is_counted_with() {
+        let limit = KeyLimit::new((u32::MAX, u32::MAX - 1).try_into().unwrap(), Some(NonZeroU32::MAX));
+        let revision = KeyRevision::next([1; 8], None, Some(limit), u64::MAX);
+        assert_eq!(rmp_serde::to_vec_named(&revision).unwrap().len(), REVISION_BYTES);
+    }
 
     #[test]
     fn no_key_has_more_bytes_in_a_list_than_it_is_counted_with() {

@@ -1,11 +1,9 @@
-use std::num::NonZeroU32;
-
 use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::{
-    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, CallContext, EncodedFrame, KeyLimit, KeyRevision,
-    Limits, Message, PayloadBuilder, RequestId, check_document, decode_part, method,
+    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, CallContext, EncodedFrame, Limits, Message,
+    PayloadBuilder, RequestId, check_document, decode_part, method,
 };
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
@@ -88,14 +86,9 @@ fn with_keys(list: TrustList) -> TrustList {
 
 #[test]
 fn the_longest_trust_list_fits_an_answer_beside_a_certificate() {
-    let mut trust = signed(&with_keys(list(AUTHORITIES_MAX, REVOKED_MAX)));
-    // The document also has a revision for each key that was updated.
-    let limit = KeyLimit::new((u32::MAX, u32::MAX).try_into().unwrap(), Some(NonZeroU32::MAX));
-    let revision = KeyRevision::next([0xee; 8], None, Some(limit), u32::MAX.into());
-    trust.document.extend(rmp_serde::to_vec_named(&vec![revision; API_KEYS_MAX]).unwrap());
     let enrolled = Enrolled {
         certificates: vec![ByteBuf::from(vec![0x30; CERTIFICATE_BYTES]); 2],
-        trust,
+        trust: signed(&with_keys(list(AUTHORITIES_MAX, REVOKED_MAX))),
         now: u64::MAX,
     };
     assert!(enrolled.trust.document.len() <= 1 << 20, "{} bytes", enrolled.trust.document.len());
