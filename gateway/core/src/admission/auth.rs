@@ -174,7 +174,7 @@ impl Auth {
 
     fn install_keys(&self, keys: impl Iterator<Item = (ApiKey, Option<KeyLimit>)>) {
         let _guard = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = KeyRing::new(keys, &self.keys.load());
+        let next = KeyRing::with_limits(keys, &self.keys.load());
         self.keys.store(Arc::new(next));
         self.keys_changed.send_modify(|changes| *changes += 1);
     }

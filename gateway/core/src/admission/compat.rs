@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 
 use governor::clock::Clock;
 use lineside_certs::AccessRole;
+use lineside_wire::{ApiKey, KeyLimit};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    auth::{Auth, LoginResponse},
+    auth::{Auth, KeyRing, LoginResponse},
     limit::{Allowance, Allowances, ClientKey, Cost, Limiter, Limits, RateLimited},
 };
 use crate::config::Tls;
@@ -82,5 +83,17 @@ impl<C: Clock + Clone> Limits<C> {
         allowances: &mut Allowances,
     ) -> Result<(), RateLimited> {
         self.charge_in_batch(client, key_limiter, None, cost, model_key, allowances)
+    }
+}
+
+impl KeyRing {
+    /// A view of [`Self::with_limits`], for keys whose rates are whole numbers.
+    #[deprecated(note = "use `with_limits`")]
+    pub fn new(keys: Vec<ApiKey>, before: &Self) -> Self {
+        let with_limit = |key: ApiKey| {
+            let limit = KeyLimit::of_whole(key.rate, key.burst);
+            (key, limit)
+        };
+        Self::with_limits(keys.into_iter().map(with_limit), before)
     }
 }

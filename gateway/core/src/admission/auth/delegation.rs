@@ -291,7 +291,8 @@ mod tests {
         let own = of(&["*"], &["infer"], Some(1));
         let key = ApiKey::clone(own.own.as_ref().unwrap());
         let child = ApiKey { id: [3; 8].into(), ..key.clone() };
-        let keys = KeyRing::new([(key, limit("30/min")), (child, limit("10/min"))], &KeyRing::default());
+        let keys =
+            KeyRing::with_limits([(key, limit("30/min")), (child, limit("10/min"))], &KeyRing::default());
         let own = Delegation { keys: Arc::new(keys), ..own };
         let order = |rate: Option<&str>| {
             let made = own.order_with_rate(key_request(&["infer"]), rate.map(|rate| rate.parse().unwrap()));
