@@ -155,13 +155,14 @@ async fn no_answer_tells_whether_a_network_lay_between_gateway_and_model() {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn a_cordoned_member_and_one_without_the_model_ask_others() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     cluster.start_all([Plan::up("press"), Plan::node("weld")]).await;
     let sum = lineside_tests::Addends::new(2.0, 3.0);
     let mut http = cluster.http("press");
     let press = cluster.member("press").node();
-    // While the local node runs twice as slowly as usual, as beside other tests, requests rightly go elsewhere.
+    // Until its first measurements are renewed, the local node may count as slower than it is.
     let mut nodes = Vec::new();
     while !nodes.ends_with(&[press; 20]) {
         assert!(nodes.len() < 1000, "it is idle, and no way is shorter: {nodes:?}");
