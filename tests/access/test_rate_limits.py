@@ -163,10 +163,11 @@ def test_an_open_socket_gets_the_new_limit_and_a_key_changes_none_beyond_its_own
     assert "rate of 100.5" in narrow.error("keys.update", id=key, rate=1)
     operator.call("keys.update", id=key, rate=0.5)
     narrow.call("keys.update", id=key, rate="6030/min")
-    for beyond in [{"rate": "6031/min"}, {"rate": None}, {"burst": 102}]:
-        assert "rate of 100.5" in narrow.error("keys.update", id=key, **beyond)
-    for invalid in [{}, {"rate": 0}, {"rate": "often"}, {"burst": 0}, {"rate": None, "burst": 5}, {"models": ["*"]}]:
-        operator.error("keys.update", "INVALID_PARAMS", id=key, **invalid)
+    for field, beyond in [("rate", "6031/min"), ("rate", None), ("burst", 102)]:
+        assert "rate of 100.5" in narrow.error("keys.update", id=key, **{field: beyond})
+    invalid: list[dict] = [{}, {"rate": 0}, {"rate": "often"}, {"burst": 0}, {"rate": None, "burst": 5}, {"models": ["*"]}]
+    for fields in invalid:
+        operator.error("keys.update", "INVALID_PARAMS", id=key, **fields)
     user.error("keys.update", id=key, rate=1000)
     assert re.search(rf"^{key} .* 6030/min, burst 101$", press.run("keys", "list").stdout, re.M)
 
@@ -175,7 +176,8 @@ def test_calls_of_a_socket_jobs_and_logins_count_once(press, with_key, samples):
     user = with_key("counted", "--rate", "1/h", "--burst", "30")
     key = user.call("auth.whoami")["id"]
     before = counted([press], key)
-    job = press.post(*INFER[1:], {"X-Api-Key": user.key, "Prefer": "respond-async, wait=20"})
+    image = (ROOT / "models/samples/surface-defects/ok-00.png").read_bytes()
+    job = press.post("/v2/models/surface-defects/predict", image, {"X-Api-Key": user.key, "Prefer": "respond-async, wait=20"})
     assert job.status == 200 and counted([press], key) - before == {"ok": 1}
     with user.socket() as socket:
         before = counted([press], key)

@@ -137,9 +137,9 @@ def test_a_value_that_would_change_is_rejected(form):
                 convert(form([0, value, 1]), datatype)
     with pytest.raises(ValueError, match="does not fit"):
         convert(form([np.nan, np.inf, 1e39]), "FP32")
-    for values, datatype in [(["1"], "FP32"), ([None], "BOOL"), ([1j], "FP64"), ([1], "BYTES")]:
+    for others, datatype in [(["1"], "FP32"), ([None], "BOOL"), ([1j], "FP64"), ([1], "BYTES")]:
         with pytest.raises(TypeError, match="the input 'x'"):
-            convert(form(values), datatype)
+            convert(form(others), datatype)
 
 
 @pytest.mark.parametrize("form", [list, np.array])

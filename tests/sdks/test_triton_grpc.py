@@ -109,7 +109,7 @@ def test_each_call_and_each_message_of_a_stream_counts_once_for_its_key(grpc, cl
     client.infer("add", addends(triton, 1.0, 2.0), headers=headers)
     with pytest.raises(InferenceServerException, match="PERMISSION_DENIED"):
         client.infer("echo", echo(triton), headers=headers)
-    client.start_stream(callback=lambda _, error: answers.put(error), headers=headers)
+    client.start_stream(callback=lambda result, error: answers.put(error), headers=headers)
     for inputs in [addends(triton, 1.0, 2.0), addends(triton, 1.0, 2.0), addends(triton, 1.0, 2.0)[:1]]:
         client.async_stream_infer("add", inputs)
     assert [answers.get(timeout=20) is None for _ in range(3)].count(True) == 2

@@ -115,7 +115,8 @@ fn check(document: &Value, schema: &Value, value: &Value, at: &str) {
     if let Some(minimum) = schema["minimum"].as_i64() {
         assert!(value.as_i64().is_none_or(|number| minimum <= number), "{at} is {value}");
     }
-    for name in schema["required"].as_array().into_iter().flatten() {
+    // As in JSON Schema, `required` says nothing about a null.
+    for name in schema["required"].as_array().filter(|_| !value.is_null()).into_iter().flatten() {
         assert!(value.get(name.as_str().unwrap()).is_some(), "{at} lacks {name}: {value}");
     }
     if let (Some(properties), Some(members)) = (schema["properties"].as_object(), value.as_object()) {

@@ -409,7 +409,8 @@ docs/operations/rate-limits.md."
         if |rate| *rate == 0.0 || RATE_RANGE.contains(rate);
     "Inferences per second per model, for all clients of this gateway together."
     gateway.cluster_limits: live "true or false";
-    "Count rate limits together with the other gateways. See docs/operations/rate-limits.md#count-across-gateways."
+    "Count rate limits together with the other gateways.
+See docs/operations/rate-limits.md#count-across-gateways."
     gateway.x_ratelimit: live "true or false";
     "Also send `X-RateLimit-Limit`, `-Remaining` and `-Reset`."
     gateway.shared_memory: live "true or false";
