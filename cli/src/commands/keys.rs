@@ -192,8 +192,9 @@ impl CreateArgs {
         output::note(created.instructions(seconds(ca.now), &gateway_url(&ca), &ca.config.data_dir_flag()));
         if let Some(limit) = limit {
             let burst = limit.burst_size();
+            let requests = if burst.get() == 1 { "request" } else { "requests" };
             output::note(format_args!(
-                "It may send {burst} requests at once (--burst), and then {}.",
+                "It may send {burst} {requests} at once (--burst), and then {}.",
                 limit.rate
             ));
         }
