@@ -1,6 +1,6 @@
 //! Fake keys, model versions and records, for the tests that call every method. `tests/access` uses real ones.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -11,7 +11,7 @@ use lineside_gateway::{
 };
 use lineside_gateway_records::{RecordBackend, Request};
 use lineside_wire::{
-    DesiredModel, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult,
+    DesiredModel, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock,
 };
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -53,7 +53,8 @@ impl Management for FakeBackend {
             models: vec![self.0.to_owned()],
             methods: vec!["infer".to_owned()],
             created: Some(1),
-            expires: None,
+            // A login may update no key that never expires.
+            expires: Some(wall_clock().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3600),
             rate: None,
             burst: None,
             state: ApiKeyState::Live,
