@@ -47,8 +47,9 @@ def policy(user):
 
 def next_section(socket, name):
     """A section of the web UI's feed, when it next changes."""
+    deadline = time.monotonic() + 60
     while not (section := json.loads(socket.recv(timeout=30)).get("params", {}).get("result", {}).get(name)):
-        pass
+        assert time.monotonic() < deadline, f"the feed has no new section {name}"
     return section
 
 
@@ -235,7 +236,7 @@ def test_an_earlier_gateway_never_reads_a_key_as_unlimited_and_an_earlier_ca_hos
         assert policy(old) == '"client";q=1;w=1'
         key, (_, old) = create(cluster, "shop", "--rate", "2")
         # The earlier gateway's page still gets the load of the newer one.
-        with create(cluster, "viewer")[1][1].socket() as socket:
+        with create(cluster, "viewer", "--role", "viewer")[1][1].socket() as socket:
             socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "gateway.watch"}))
             gate.wait_until(lambda: len(next_section(socket, "path")["gateways"]) == 2)
         with old.socket() as socket:
