@@ -121,7 +121,8 @@ def test_a_request_is_found_by_every_id_that_its_client_gave_it(pair):
     press.post(PATH, {"id": "body-1"}, headers)
     press.post("/v2/models/add/infer", {"id": "body-2", "inputs": 7}, {"X-Request-Id": long})
     params = {"model": "none", "id": "body-3", "inputs": [{"name": "a", "datatype": "FP32", "shape": [1], "data": [1]}]}
-    press.post("/rpc", {"jsonrpc": "2.0", "id": 'call "4"', "method": "infer", "params": params})
+    # With a key, since an earlier flood of 404s may have used up the quota of this address.
+    user(press, "tracer").send("POST", "/rpc", {"jsonrpc": "2.0", "id": 'call "4"', "method": "infer", "params": params})
     for ids in (["order <8>", trace, "body-1"], [long, "body-2"], ['call "4"', "body-3"]):
         found = [[one["id"] for one in press.command("requests", name)] for name in ids]
         assert len(found[0]) == 1 and found == [found[0]] * len(ids), ids
