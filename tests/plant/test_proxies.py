@@ -94,7 +94,8 @@ def test_the_gateway_sees_the_clients_address_and_not_one_that_it_claims(cluster
 
 
 def test_a_websocket_passes_and_its_urls_have_the_prefix(gateway):
-    with connect(gateway.socket_url, additional_headers=gateway.headers, open_timeout=TIMEOUT_S) as socket:
+    url, headers = gateway.socket_url, gateway.headers
+    with connect(url, ssl=gateway.socket_tls, additional_headers=headers, open_timeout=TIMEOUT_S) as socket:
         socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "jobs.submit", "params": WAITING_JOB}))
         job = json.loads(socket.recv(timeout=TIMEOUT_S))["result"]
     assert job["urls"]["get"] == f"{gateway.url}/v1/predictions/{job['id']}"

@@ -27,4 +27,4 @@ def triton_client(module, endpoint, **options):
 
 
 def websocket(endpoint):
-    return connect(endpoint.socket_url, additional_headers=endpoint.headers)
+    return connect(endpoint.socket_url, ssl=endpoint.socket_tls, additional_headers=endpoint.headers)

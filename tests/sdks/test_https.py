@@ -1,5 +1,6 @@
 """The same clients over HTTPS, with a certificate that the cluster's authority made, on the port of plain HTTP."""
 
+import asyncio
 import json
 import ssl
 
@@ -7,7 +8,7 @@ import numpy as np
 import pytest
 import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton_http
-from websockets.sync.client import connect
+from websockets.asyncio.client import connect
 
 
 @pytest.fixture
@@ -30,9 +31,14 @@ def test_tritonclient_over_http(cluster, authority):
 
 def test_a_websocket(cluster, authority):
     context = ssl.create_default_context(cafile=authority)
-    with connect(f"wss://localhost:{cluster.http}/rpc/ws", ssl=context) as socket:
-        socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "health"}))
-        assert json.loads(socket.recv(timeout=20))["result"]["ready"] is True
+
+    # The threaded client is not safe with TLS 1.3 (see `Endpoint.socket_tls`).
+    async def health():
+        async with connect(f"wss://localhost:{cluster.http}/rpc/ws", ssl=context) as socket:
+            await socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "health"}))
+            return json.loads(await socket.recv())
+
+    assert asyncio.run(asyncio.wait_for(health(), 40))["result"]["ready"] is True
 
 
 def addends(module):

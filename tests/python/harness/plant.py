@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import os
 import socket
+import ssl
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,6 +40,15 @@ class Endpoint:
     @property
     def socket_url(self) -> str:
         return f"ws{self.url.removeprefix('http')}/rpc/ws"
+
+    @property
+    def socket_tls(self) -> ssl.SSLContext | None:
+        """For the threaded client of `websockets`, which can lose its request while it reads TLS 1.3's session tickets."""
+        if not self.is_tls:
+            return None
+        context = ssl.create_default_context()
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        return context
 
     @property
     def headers(self) -> dict[str, str]:
