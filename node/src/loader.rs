@@ -367,7 +367,7 @@ impl Loader {
             match step {
                 None => break,
                 Some(Step::Retire(versions)) => {
-                    self.context.loaded_models.forget(name, &versions);
+                    self.list_as_retired(name, &versions);
                     self.retired(name, &versions);
                 }
                 Some(Step::Load { version, retire }) => {

@@ -83,6 +83,22 @@ impl Loader {
         reason
     }
 
+    /// Takes versions out of service and off the list.
+    pub(super) fn list_as_retired(&mut self, name: &ModelName, versions: &[ModelVersion]) {
+        let mut unlisted = Vec::new();
+        for &version in versions {
+            // A failed canary keeps its entry throughout: a list without it would tell commands that it never ran.
+            if self.known_of(name, version).rolled_back.is_some() {
+                let id = VersionId { name: name.clone(), version };
+                let reason = self.context.rollouts.reason(&id);
+                self.context.loaded_models.set_inactive(&id, ModelState::Unavailable, reason.as_deref());
+            } else {
+                unlisted.push(version);
+            }
+        }
+        self.context.loaded_models.forget(name, &unlisted);
+    }
+
     /// Updates a model's list entries from the known state, where no load has done so.
     pub(super) fn list(&mut self, scan: &Scan, name: &ModelName) {
         let present = scan.of(name);

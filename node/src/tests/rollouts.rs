@@ -1,6 +1,6 @@
 //! Tests of canary rollouts.
 
-use std::{fs, time::Duration};
+use std::{fs, iter::repeat_with, time::Duration};
 
 use lineside_mesh::Outbound;
 use lineside_testing::eventually;
@@ -8,6 +8,7 @@ use lineside_wire::{
     ModelInfo, ModelParams, ModelState, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
     RolloutResult, RolloutState, decode_part, method, versions::RolloutRequest,
 };
+use tokio::time::Instant;
 
 use super::{
     test_node::{Request, TestNode, config},
@@ -101,6 +102,26 @@ async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_p
     again.node.service().rollout(&request).unwrap();
     eventually("the version that a person wants", async || listed(&again) == [(2, READY)]).await;
     assert_eq!(rollout_command(&again, None).await.rollouts[0].state, RolloutState::Proved);
+}
+
+#[tokio::test]
+async fn a_canary_stays_listed_while_it_fails() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"10%\"");
+    let fixture = start_node(&workshop).await;
+    // A gap would be brief, so the list is read without a pause, in several rollouts.
+    for version in 2..22 {
+        put(&workshop, version, "echo", &[]);
+        eventually("the canary", async || listed(&fixture) == [(1, READY), (version, READY)]).await;
+        let abort = RolloutParams { model: "press".parse().ok(), order: Some(RolloutOrder::Abort) };
+        fixture.node.service().rollout(&abort.into()).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut lists = repeat_with(|| listed(&fixture)).take_while(|_| Instant::now() < deadline);
+        let next = lists.find(|list| *list != [(1, READY), (version, READY)]);
+        assert_eq!(next.unwrap(), [(1, READY), (version, UNAVAILABLE)]);
+        fs::remove_dir_all(workshop.models().join(format!("press/{version}"))).unwrap();
+    }
+    eventually("removed files leave the list", async || listed(&fixture) == [(1, READY)]).await;
 }
 
 #[tokio::test]
