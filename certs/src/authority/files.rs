@@ -14,7 +14,6 @@ use std::{
     fs::{self, File, TryLockError},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     thread,
     time::{Duration, SystemTime},
@@ -236,9 +235,7 @@ impl Files {
     pub(super) fn version(&self) -> u64 {
         let Ok(metadata) = fs::metadata(self.registry_path()) else { return 0 };
         let mut hasher = DefaultHasher::new();
-        (metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec()).hash(&mut hasher);
-        // Permissions can change without a change of the contents.
-        (metadata.ctime(), metadata.ctime_nsec()).hash(&mut hasher);
+        disk::change_stamp(&metadata).hash(&mut hasher);
         hasher.finish()
     }
 }

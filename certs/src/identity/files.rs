@@ -49,8 +49,6 @@ pub(crate) const FILE_BYTES_MAX: u64 = 2 << 20;
 /// The maximum nesting depth of a signed trust list. A valid one has three levels.
 const DEPTH_MAX: usize = 8;
 
-/// The timeout for the directory lock. No process holds it for longer than a few writes.
-const LOCK_WAIT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(10);
 
 /// Returns whether `directory` contains an identity, even an incomplete one.
@@ -75,7 +73,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
 }
 
 pub(crate) fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
-    let opened = match File::open(path) {
+    let opened = match disk::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(file(path))?,
     };
@@ -164,14 +162,14 @@ impl Lock {
     }
 
     fn acquire(directory: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<Self, IdentityError> {
-        let opened = File::open(directory).map_err(file(directory))?;
+        let opened = disk::open_lock(directory).map_err(file(directory))?;
         let mut waited = Duration::ZERO;
         loop {
             match lock(&opened) {
                 Ok(()) => return Ok(Self { _directory: Some(opened) }),
                 // The file system has no locks, so only the order of the writes protects the files.
                 Err(TryLockError::Error(_)) => return Ok(Self { _directory: None }),
-                Err(TryLockError::WouldBlock) if waited < LOCK_WAIT => {
+                Err(TryLockError::WouldBlock) if waited < disk::LOCK_TIMEOUT => {
                     std::thread::sleep(LOCK_POLL);
                     waited += LOCK_POLL;
                 }
@@ -207,13 +205,14 @@ fn recover_locked(directory: &Path) -> io::Result<()> {
     if !disk::is_there(&next)? {
         return Ok(());
     }
-    let current = Zeroizing::new(fs::read(&key)?);
-    let renewed = Zeroizing::new(fs::read(&next)?);
-    let certificate = fs::read(directory.join(CERTIFICATE))?;
+    let read_file = |path: &Path| disk::retry_while_held(|| fs::read(path));
+    let current = Zeroizing::new(read_file(&key)?);
+    let renewed = Zeroizing::new(read_file(&next)?);
+    let certificate = read_file(&directory.join(CERTIFICATE))?;
     if key_matches(&current, &certificate) {
-        fs::remove_file(&next)?;
+        disk::retry_while_held(|| fs::remove_file(&next))?;
     } else if key_matches(&renewed, &certificate) {
-        fs::rename(&next, &key)?;
+        disk::retry_while_held(|| fs::rename(&next, &key))?;
     }
     // If neither key matches, both are kept for manual recovery.
     disk::sync_directory(directory)
@@ -232,7 +231,7 @@ pub(super) fn fill(directory: &Path, issued: &Issued) -> Result<(), IdentityErro
     if rest.is_err() {
         // An incomplete identity, left by a full disk for example, would block the next attempt.
         for name in [KEY, TRUST, AUTHORITY, CERTIFICATE] {
-            let _may_be_missing = fs::remove_file(directory.join(name));
+            let _may_be_missing = disk::retry_while_held(|| fs::remove_file(directory.join(name)));
         }
     }
     rest
@@ -302,7 +301,7 @@ pub(super) fn renewal(
 pub(super) fn new_trust(directory: &Path, trust: &Trust) -> Vec<Step> {
     let Some(signed) = trust.signed() else { return Vec::new() };
     // A damaged list counts as missing, so that it is overwritten.
-    let on_disk = fs::read(directory.join(TRUST)).ok();
+    let on_disk = disk::retry_while_held(|| fs::read(directory.join(TRUST))).ok();
     let on_disk = on_disk.and_then(|bytes| Trust::own(&trust_from_bytes(&bytes).ok()?).ok());
     if on_disk.is_some_and(|on_disk| trust.stamp().number <= on_disk.stamp().number) {
         return Vec::new();

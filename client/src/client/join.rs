@@ -212,7 +212,7 @@ fn check_writable(directory: &std::path::Path) -> Result<(), IdentityError> {
     let probe = directory.join(".room");
     let written = disk::make_private_directory(directory)
         .and_then(|()| disk::write_whole(&probe, &PROBE, disk::SECRET_MODE))
-        .and_then(|()| std::fs::remove_file(&probe));
+        .and_then(|()| disk::retry_while_held(|| std::fs::remove_file(&probe)));
     let failed = |source: io::Error| IdentityError::File { path: directory.to_owned(), source };
     written.map_err(failed)?;
     Ok(disk::check_directory(directory)?)

@@ -18,8 +18,6 @@ use lineside_certs::{
 };
 use lineside_wire::Enrolled;
 
-/// Attempts to take the directory lock, which add up to five seconds.
-const LOCK_ATTEMPTS: u32 = 500;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Loads a pair, and completes an interrupted renewal.
@@ -34,7 +32,7 @@ fn load_locked(certificate: &Path, key: &Path) -> Result<Identity, IdentityError
         Err(mismatch @ IdentityError::KeyMismatch(_)) => {
             match Identity::load_pair(certificate, &staged_key) {
                 Ok(identity) => {
-                    fs::rename(&staged_key, key)
+                    disk::retry_while_held(|| fs::rename(&staged_key, key))
                         .map_err(|source| IdentityError::File { path: staged_key, source })?;
                     Ok(identity)
                 }
@@ -61,10 +59,10 @@ pub(super) fn store_renewed(certificate: &Path, key: &Path, issued: &Issued) -> 
     };
     disk::write_whole(&staged_key, issued.key.as_bytes(), SECRET_MODE).map_err(file_error(&staged_key))?;
     if let Err(error) = disk::write_whole(certificate, certificate_pem(issued).as_bytes(), PUBLIC_MODE) {
-        let _best_effort = fs::remove_file(&staged_key);
+        let _best_effort = disk::retry_while_held(|| fs::remove_file(&staged_key));
         return Err(file_error(certificate)(error));
     }
-    fs::rename(&staged_key, key).map_err(file_error(key))
+    disk::retry_while_held(|| fs::rename(&staged_key, key)).map_err(file_error(key))
 }
 
 /// Returns the contents of the certificate file: the certificate, the CA certificates and the trust list.
@@ -83,8 +81,8 @@ fn certificate_pem(issued: &Issued) -> String {
 /// any process that can read the directory could hold it indefinitely. Callers then rely on the order of the writes.
 fn lock_directory(key: &Path) -> Option<File> {
     let directory = key.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let directory = File::open(directory.unwrap_or(Path::new("."))).ok()?;
-    for _ in 0..LOCK_ATTEMPTS {
+    let directory = disk::open_lock(directory.unwrap_or(Path::new("."))).ok()?;
+    for _ in 0..disk::LOCK_TIMEOUT.as_millis() / LOCK_POLL_INTERVAL.as_millis() {
         match directory.try_lock() {
             Ok(()) => return Some(directory),
             Err(TryLockError::WouldBlock) => thread::sleep(LOCK_POLL_INTERVAL),

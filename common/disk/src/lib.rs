@@ -6,13 +6,16 @@
 //! | A file belongs to its directory's owner, also with sudo | Those, [`open_to_append`], [`make_private_subdirectory`] |
 //! | A damaged file is kept for inspection when it is recreated | [`set_aside`] |
 //! | No other user can read a file | [`check_secret`], [`check_directory`], [`tighten_if_empty`] |
+//! | Processes take turns in a directory | [`open_lock`] |
+//! | A virus scanner on Windows fails no read or write | [`open`], [`retry_while_held`] |
 //! | File I/O does not block the async runtime | [`FileWorker`] |
 //! | Stores stay within their file system's budget | [`Space`] |
 //!
 //! Only its owner may access a directory of secrets: even a listing would reveal who is a member, and since when.
 //! Ancestor directories are not checked: root controls who can rename them.
 //!
-//! Apart from [text] encodings, this crate knows nothing about file contents. It supports only Unix.
+//! Apart from [text] encodings, this crate knows nothing about file contents. What differs between Unix and Windows
+//! is in the module `system`. On Windows, a mode without bits for other users becomes an ACL that names only this user.
 
 pub mod cgroup;
 pub mod cut;
@@ -21,16 +24,16 @@ mod private;
 mod program;
 pub mod secret;
 mod space;
-#[cfg(test)]
+mod system;
+#[cfg(all(test, unix))]
 mod tests;
 pub mod text;
 pub mod toml_hint;
 mod worker;
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    fs,
     io::{self, Read as _, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -41,6 +44,7 @@ pub use owner::{make_private_subdirectory, open_to_append};
 pub use private::{Unsafe, check_directory, check_secret, tighten_if_empty};
 pub use program::own_program;
 pub use space::Space;
+pub use system::{LOCK_TIMEOUT, change_stamp, open, open_lock, retry_while_held};
 pub use worker::{FileWorkError, FileWorker};
 
 /// The age at which a temporary file counts as abandoned. A write takes well under a second.
@@ -50,8 +54,8 @@ const STALE_AFTER: Duration = Duration::from_secs(3600);
 pub const SECRET_MODE: u32 = 0o600;
 /// The file mode for certificates and other world-readable files.
 pub const PUBLIC_MODE: u32 = 0o644;
-/// The mode for directories that only their owner can enter.
-const PRIVATE_DIRECTORY_MODE: u32 = 0o700;
+/// The permission bits of the group and of other users.
+const NON_OWNER_BITS: u32 = 0o077;
 
 /// Writes a file atomically: even after a power cut, it has either the old or the new content.
 ///
@@ -74,7 +78,7 @@ pub fn write_whole(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// # Errors
 /// The rename or the sync fails.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
+    retry_while_held(|| fs::rename(from, to))?;
     cut::after(Step::Renamed);
     sync_directory(parent(to))
 }
@@ -87,11 +91,11 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let temporary = TemporaryFile::write(path, bytes, mode)?;
     // Unlike a rename, a hard link never replaces its target.
-    match fs::hard_link(&temporary.0, path) {
+    match retry_while_held(|| fs::hard_link(&temporary.0, path)) {
         Ok(()) => {}
         // On a file system without hard links, such as a USB stick's, the check and the rename are not atomic.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists && !is_there(path)? => {
-            fs::rename(&temporary.0, path)?;
+            retry_while_held(|| fs::rename(&temporary.0, path))?;
         }
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
         Err(_) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -117,13 +121,12 @@ pub fn make_whole<E: From<io::Error>>(
     make_private_subdirectory(&staged.0)?;
     if directory.is_dir() {
         // The empty directory was created for some user, so its replacement keeps that owner.
-        owner::inherit_owner(&File::open(&staged.0)?, directory)?;
+        system::inherit_directory_owner(&staged.0, directory)?;
     }
     cut::after(Step::Made);
     fill(&staged.0)?;
     sync_directory(&staged.0)?;
-    // A rename replaces a directory only if it is empty.
-    if fs::rename(&staged.0, directory).is_err() {
+    if system::replace_empty_directory(&staged.0, directory).is_err() {
         return Ok(false);
     }
     cut::after(Step::Renamed);
@@ -183,7 +186,7 @@ pub fn is_there(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// The file cannot be read, or is too long ([`io::ErrorKind::FileTooLarge`]).
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-    let file = match File::open(path) {
+    let file = match open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -206,7 +209,7 @@ pub fn set_aside(path: &Path) -> io::Result<PathBuf> {
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(".damaged");
     let aside = parent(path).join(name);
-    fs::rename(path, &aside)?;
+    retry_while_held(|| fs::rename(path, &aside))?;
     Ok(aside)
 }
 
@@ -218,7 +221,7 @@ pub fn set_aside(path: &Path) -> io::Result<PathBuf> {
 pub fn make_private_directory(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         path.ancestors().filter(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
-    DirBuilder::new().recursive(true).mode(PRIVATE_DIRECTORY_MODE).create(path)?;
+    system::create_private_directories(path)?;
     missing.into_iter().try_for_each(|created| sync_directory(parent(created)))
 }
 
@@ -231,7 +234,7 @@ fn parent(path: &Path) -> &Path {
 /// # Errors
 /// The directory cannot be opened, or the disk fails.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    unless_unsupported(File::open(path)?.sync_all())
+    system::sync_directory(path)
 }
 
 /// Ignores the error of a file system that lacks or forbids the operation, as many SMB shares do.
@@ -256,7 +259,7 @@ struct StagingDirectory(PathBuf);
 impl Drop for StagingDirectory {
     fn drop(&mut self) {
         if !cut::has_happened() {
-            drop(fs::remove_dir_all(&self.0));
+            drop(retry_while_held(|| fs::remove_dir_all(&self.0)));
         }
     }
 }
@@ -268,13 +271,13 @@ impl TemporaryFile {
     /// Writes and syncs the file beside `path`, under a unique name.
     fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<Self> {
         let temporary = temporary_path(path)?;
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let created = system::create_new(&temporary, mode)?;
         let temporary = Self(temporary);
+        // Declared last, so that a failure closes the file before it is removed. Windows cannot remove it earlier.
+        let mut file = created;
         cut::after(Step::Made);
-        owner::inherit_owner(&file, parent(path))?;
-        // The umask may have narrowed the mode at creation, so set it before the first byte. A failure cannot leave the
-        // file more permissive than `mode`.
-        unless_unsupported(file.set_permissions(Permissions::from_mode(mode)))?;
+        system::protect_new_file(&file, &temporary.0, mode)?;
+        system::ignore_umask(&file, mode)?;
         let (half, rest) = bytes.split_at(bytes.len() / 2);
         file.write_all(half)?;
         cut::after(Step::HalfWritten);
@@ -290,7 +293,7 @@ impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // After a rename there is nothing to remove, and after a failure nothing better to do.
         if !cut::has_happened() {
-            drop(fs::remove_file(&self.0));
+            drop(retry_while_held(|| fs::remove_file(&self.0)));
         }
     }
 }

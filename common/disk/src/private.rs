@@ -1,34 +1,29 @@
 //! Checks that files and directories are inaccessible to other users.
 
 use std::{
-    fs::{self, File, Permissions},
-    io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    fs, io,
     path::{Path, PathBuf},
 };
 
-use crate::PRIVATE_DIRECTORY_MODE;
-
-/// The permission bits of the group and of other users.
-pub(crate) const NON_OWNER_BITS: u32 = 0o077;
+use crate::system;
 
 /// Why a file or directory is not safe to use.
 #[derive(Debug, thiserror::Error)]
 pub enum Unsafe {
     /// Others can read a secret.
-    #[error("{path} can be read by others (mode {mode:03o}); run: chmod 600 {path}", path = .path.display())]
+    #[error("{} can be read by others{}", .path.display(), system::remedy(.path, *.mode, false))]
     SecretReadable {
         /// The file.
         path: PathBuf,
-        /// Its permission bits.
+        /// Its permission bits. Windows has none, and reports 0o777.
         mode: u32,
     },
     /// Others can list a directory of secrets, or replace its files.
-    #[error("{path} is open to others (mode {mode:03o}); run: chmod 700 {path}", path = .path.display())]
+    #[error("{} is open to others{}", .path.display(), system::remedy(.path, *.mode, true))]
     DirectoryOpen {
         /// The directory.
         path: PathBuf,
-        /// Its permission bits.
+        /// Its permission bits. Windows has none, and reports 0o777.
         mode: u32,
     },
     /// The permissions cannot be read.
@@ -46,9 +41,9 @@ pub enum Unsafe {
 /// # Errors
 /// Other users have access, or the permissions cannot be read.
 pub fn check_secret(path: &Path) -> Result<(), Unsafe> {
-    match mode(path)? {
-        mode if mode & NON_OWNER_BITS != 0 => Err(Unsafe::SecretReadable { path: path.to_owned(), mode }),
-        _ => Ok(()),
+    match open_mode(path)? {
+        Some(mode) => Err(Unsafe::SecretReadable { path: path.to_owned(), mode }),
+        None => Ok(()),
     }
 }
 
@@ -57,9 +52,9 @@ pub fn check_secret(path: &Path) -> Result<(), Unsafe> {
 /// # Errors
 /// As [`check_secret`].
 pub fn check_directory(path: &Path) -> Result<(), Unsafe> {
-    match mode(path)? {
-        mode if mode & NON_OWNER_BITS != 0 => Err(Unsafe::DirectoryOpen { path: path.to_owned(), mode }),
-        _ => Ok(()),
+    match open_mode(path)? {
+        Some(mode) => Err(Unsafe::DirectoryOpen { path: path.to_owned(), mode }),
+        None => Ok(()),
     }
 }
 
@@ -73,32 +68,16 @@ pub fn tighten_if_empty(path: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         metadata => metadata?,
     };
-    let is_private = metadata.permissions().mode() & NON_OWNER_BITS == 0;
-    if !metadata.is_dir() || is_private || !is_empty(path)? {
+    if !metadata.is_dir() || system::mode_if_open(path)?.is_none() || !is_empty(path)? {
         return Ok(false);
     }
-    // Use the open handle from here on: the path may have been replaced in the meantime.
-    let directory = File::open(path)?;
-    let metadata = directory.metadata()?;
-    if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
-        return Ok(false);
-    }
-    directory.set_permissions(Permissions::from_mode(PRIVATE_DIRECTORY_MODE))?;
-    if is_empty(path)? {
-        return Ok(true);
-    }
-    // Someone added a file in the meantime. Restore the mode, so that the directory is rejected.
-    directory.set_permissions(metadata.permissions())?;
-    Ok(false)
+    system::tighten(path, || is_empty(path))
 }
 
 fn is_empty(path: &Path) -> io::Result<bool> {
     Ok(fs::read_dir(path)?.next().is_none())
 }
 
-fn mode(path: &Path) -> Result<u32, Unsafe> {
-    match fs::metadata(path) {
-        Ok(metadata) => Ok(metadata.permissions().mode() & 0o777),
-        Err(source) => Err(Unsafe::Unknown { path: path.to_owned(), source }),
-    }
+fn open_mode(path: &Path) -> Result<Option<u32>, Unsafe> {
+    system::mode_if_open(path).map_err(|source| Unsafe::Unknown { path: path.to_owned(), source })
 }

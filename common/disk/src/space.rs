@@ -6,6 +6,8 @@
 
 use std::{io, path::Path};
 
+use crate::system;
+
 /// The reserve is this share of a file system, in percent.
 const RESERVE_PERCENT: u64 = 5;
 /// The largest reserve. A share alone would make a large disk count as full with tens of gigabytes free.
@@ -37,9 +39,7 @@ impl Space {
     /// # Errors
     /// The path does not exist, or the file system fails.
     pub fn of(path: &Path) -> io::Result<Self> {
-        let volume = rustix::fs::statvfs(path)?;
-        let [size, free] =
-            [volume.f_blocks, volume.f_bavail].map(|blocks| blocks.saturating_mul(volume.f_frsize));
+        let [size, free] = system::size_and_free(path)?;
         // Some file systems report no size. There, only a failed write shows that they are full.
         Ok(Self::new(size, if size == 0 { u64::MAX } else { free }))
     }

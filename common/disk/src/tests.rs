@@ -1,6 +1,9 @@
 //! Tests the state on disk after complete and interrupted writes.
 
-use std::os::unix::fs::MetadataExt as _;
+use std::{
+    fs::{File, Permissions},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+};
 
 use super::*;
 
