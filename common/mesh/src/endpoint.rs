@@ -19,7 +19,7 @@ use crate::{
         PACED_CID_BYTES, SOCKET_BUFFER_BYTES,
     },
     runtime::Runtime,
-    socket,
+    system,
 };
 
 /// Binds a UDP socket with buffers sized for bulk transfers.
@@ -55,14 +55,14 @@ pub(crate) fn open(
     config: &MeshConfig,
     credentials: &Credentials,
     server: Option<quinn::ServerConfig>,
-) -> Result<(Endpoint, Arc<socket::Socket>), BindError> {
+) -> Result<(Endpoint, Arc<system::Socket>), BindError> {
     let identity = credentials.identity();
     let (address, socket) = match config.listen {
         Some(address) => (address, bind_socket(address)),
         None => dialling_socket(),
     };
     let socket =
-        socket.and_then(socket::Socket::new).map_err(|source| BindError::Listen { address, source })?;
+        socket.and_then(system::Socket::new).map_err(|source| BindError::Listen { address, source })?;
     // ICMP reports speed up the failover of calls, which are sent from dial-only endpoints.
     let socket = Arc::new(if config.listen.is_none() { socket.with_errors() } else { socket });
     let reset_secret = identity.derive_secret("lineside quic stateless reset");

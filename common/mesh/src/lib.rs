@@ -58,7 +58,6 @@ mod dial;
 mod endpoint;
 mod enrol;
 mod error;
-mod error_queue;
 mod frames;
 pub mod fuzzing;
 mod greeting;
@@ -80,7 +79,7 @@ mod service;
 mod shared_stream;
 mod signs;
 mod sizes;
-mod socket;
+mod system;
 mod table;
 #[cfg(feature = "testing")]
 pub mod testing;

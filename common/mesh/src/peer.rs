@@ -239,7 +239,7 @@ impl Peer {
         self.port_closed.load(Ordering::Acquire)
     }
 
-    fn has_calls(&self) -> bool {
+    pub(crate) fn has_calls(&self) -> bool {
         self.calls_in_flight.load(Ordering::Acquire) > 0
     }
 

@@ -11,7 +11,6 @@
 //! This detector runs on every connection. Dial-only endpoints also run the faster `peer::closed_port`.
 
 use std::{
-    io::ErrorKind,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
         LazyLock,
@@ -21,42 +20,25 @@ use std::{
 };
 
 use quinn::{Connection, ConnectionStats};
-use tokio::{
-    net::UdpSocket,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep};
 
-use crate::address::canonical;
+use crate::{address::canonical, system};
 
 /// How long to wait for an ICMP report on a LAN. A probe of a live peer always takes this long.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The probe's payload. It is too short for a QUIC packet, so a live endpoint drops it.
-const PROBE: &[u8] = &[0];
+pub(crate) const PROBE: &[u8] = &[0];
 
 /// Returns whether a probe of `address` is refused. `false` means that the port is open, or that the host is down.
 ///
 /// Sends one byte and waits at most 20 ms. Cancel-safe.
 pub(crate) async fn is_port_closed(address: SocketAddr) -> bool {
-    let probe = async {
-        let any = match address {
-            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-        };
-        let socket = UdpSocket::bind(any).await.ok()?;
-        // The kernel reports ICMP errors only on a connected socket.
-        socket.connect(address).await.ok()?;
-        let result = match socket.send(PROBE).await {
-            Ok(_) => match timeout(PROBE_TIMEOUT, socket.recv(&mut [0; 64])).await {
-                Ok(received) => received.map(drop),
-                // On a busy machine the timer can fire before the runtime has seen a refusal that came in time.
-                Err(_) => Err(socket.take_error().ok()??),
-            },
-            Err(error) => Err(error),
-        };
-        Some(result.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused))
+    let any = match address {
+        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
     };
-    probe.await.unwrap_or(false)
+    system::is_refused(any, address).await.unwrap_or(false)
 }
 
 /// The check interval after sending ack-eliciting frames. On a LAN, even a delayed ACK arrives within half of it.

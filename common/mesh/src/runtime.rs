@@ -12,7 +12,7 @@ use std::{
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use tokio::time::{Sleep, sleep_until};
 
-use crate::socket::Socket;
+use crate::system::Socket;
 
 #[derive(Debug)]
 pub(crate) struct Runtime;

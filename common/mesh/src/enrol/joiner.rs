@@ -18,8 +18,7 @@ use lineside_wire::{
     CallContext, EncodedFrame, Enrolled, FaultCode, PayloadBuilder, RequestId, Role, decode_part, method,
 };
 use quinn::{
-    Connection, ConnectionError, Endpoint, EndpointConfig, TokioRuntime, VarInt,
-    crypto::rustls::QuicClientConfig,
+    Connection, ConnectionError, Endpoint, EndpointConfig, VarInt, crypto::rustls::QuicClientConfig,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -32,6 +31,7 @@ use crate::{
     endpoint::dialling_socket,
     error::{refusal, tls_alert},
     frames::{FrameReader, write_frame},
+    runtime::Runtime,
 };
 
 /// How long to wait for the close to reach the server.
@@ -102,7 +102,7 @@ fn open_endpoint() -> Result<Endpoint, BindError> {
     let (address, socket) = dialling_socket();
     let listen = |source| BindError::Listen { address, source };
     let socket = socket.map_err(listen)?;
-    Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime)).map_err(listen)
+    Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(Runtime)).map_err(listen)
 }
 
 /// The client of a single request.

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Destination, DialError, config::CONNECTIONS_MAX, mesh::Inner, peer::Peer, port_probe::is_port_closed,
-    socket::Socket,
+    system::Socket,
 };
 
 /// The members whose last connection ended at a closed port. Includes only those for which port probes are reliable.
@@ -47,7 +47,13 @@ impl ClosedPorts {
 
 /// Routes a socket's ICMP reports to their connections until the mesh closes.
 pub(crate) async fn dispatch(mesh: Weak<Inner>, socket: Arc<Socket>, closing: CancellationToken) {
-    while let Some(Ok(report)) = closing.run_until_cancelled(socket.next_error()).await {
+    let suspects = || {
+        let peers = mesh.upgrade().map(|mesh| mesh.table.all()).unwrap_or_default();
+        let suspects =
+            peers.iter().filter(|peer| peer.has_calls() && peer.trusts_probes.load(Ordering::Relaxed));
+        suspects.map(|peer| peer.remote).collect()
+    };
+    while let Some(Ok(report)) = closing.run_until_cancelled(socket.next_error(suspects)).await {
         if let Some((address, mesh)) = report.zip(mesh.upgrade()) {
             let peers = mesh.table.all();
             peers

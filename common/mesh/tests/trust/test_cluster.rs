@@ -2,7 +2,6 @@
 
 use std::{
     net::SocketAddr,
-    os::unix::fs::DirBuilderExt as _,
     sync::{Arc, Mutex},
 };
 
@@ -68,7 +67,7 @@ impl TestCluster {
     pub(crate) fn copied(&self) -> Authority {
         let from = self.home.path().join("ca");
         let to = self.home.path().join("copy");
-        std::fs::DirBuilder::new().mode(0o700).create(&to).unwrap();
+        lineside_certs::disk::make_private_directory(&to).unwrap();
         for file in std::fs::read_dir(from).unwrap() {
             let file = file.unwrap();
             std::fs::copy(file.path(), to.join(file.file_name())).unwrap();

@@ -18,9 +18,13 @@ use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit, UdpSocketState},
 };
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    time::timeout,
+};
 
-use crate::error_queue::ErrorQueue;
+use super::error_queue::ErrorQueue;
+use crate::port_probe::{PROBE, PROBE_TIMEOUT};
 
 /// Maximum datagrams, or GRO batches, per read. Each slot costs a header set-up even if it stays empty.
 const READ_BATCH_MAX: usize = 8;
@@ -48,10 +52,31 @@ impl Socket {
     }
 
     /// Waits for a socket error. Returns the closed address if the error is a valid "port unreachable" report.
-    pub(crate) async fn next_error(&self) -> io::Result<Option<SocketAddr>> {
+    ///
+    /// The report names its address, so no suspects are needed.
+    pub(crate) async fn next_error(
+        &self,
+        _suspects: impl FnOnce() -> Vec<SocketAddr>,
+    ) -> io::Result<Option<SocketAddr>> {
         let errors = self.errors.as_ref().ok_or(ErrorKind::Unsupported)?;
         self.io.async_io(Interest::ERROR, |socket| errors.read(socket)).await
     }
+}
+
+/// Sends a probe from `local` to `address`, and returns whether it is refused in time.
+pub(crate) async fn is_refused(local: SocketAddr, address: SocketAddr) -> io::Result<bool> {
+    let socket = tokio::net::UdpSocket::bind(local).await?;
+    // The kernel reports ICMP errors only on a connected socket.
+    socket.connect(address).await?;
+    let error = match socket.send(PROBE).await {
+        Ok(_) => match timeout(PROBE_TIMEOUT, socket.recv(&mut [0; 64])).await {
+            Ok(received) => received.err(),
+            // On a busy machine the timer can fire before the runtime has seen a refusal that came in time.
+            Err(_) => socket.take_error()?,
+        },
+        Err(error) => Some(error),
+    };
+    Ok(error.is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused))
 }
 
 #[expect(
@@ -157,7 +182,6 @@ mod tests {
     use std::{future::poll_fn, task::Waker};
 
     use lineside_testing::PATIENCE;
-    use tokio::time::timeout;
 
     use super::*;
 
