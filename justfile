@@ -75,6 +75,11 @@ alerts:
 fuzz-check: fuzz-lock
     cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir target/fuzz --quiet
 
+# Type-checks and lints the client for macOS and Windows, with a copy of the toolchain.
+[group("lint")]
+cross-check:
+    tests/platforms/check
+
 # Third-party client libraries from PyPI against a cluster that loses a node. Arguments go to pytest.
 [group("suites: clients")]
 sdks *args="": build
@@ -86,6 +91,11 @@ alias compat := sdks
 [group("suites: clients")]
 client *args="": build
     tests/client/run {{args}}
+
+# The client's tests and examples for Windows, under Wine against Linux members. Arguments go to pytest.
+[group("suites: clients")]
+wine *args="": build
+    tests/platforms/run {{args}}
 
 # Logins, API keys through the API, uploads and rollbacks by an operator. Arguments go to pytest.
 [group("suites: clients")]

@@ -17,7 +17,7 @@ use super::test_cluster::{Member, TestCluster};
 fn program(name: &str) -> Command {
     let this = std::env::current_exe().unwrap();
     let profile = this.parent().and_then(|deps| deps.parent()).unwrap();
-    let program = profile.join("examples").join(name);
+    let program = profile.join("examples").join(name).with_extension(std::env::consts::EXE_EXTENSION);
     assert!(program.exists(), "{} is not built: run `cargo test -p lineside-client`", program.display());
     let mut command = Command::new(program);
     command.env(PATIENT_VARIABLE, "1");

@@ -434,6 +434,6 @@ fn pair(directory: &Path, to: &Path) -> (std::path::PathBuf, std::path::PathBuf)
     let certificate = to.join("camera.pem");
     let key = to.join("camera.key");
     fs::write(&certificate, format!("{}\n{}", text("cert.pem"), text("ca.pem"))).unwrap();
-    fs::copy(directory.join("key.pem"), &key).unwrap();
+    lineside_disk::write_new(&key, text("key.pem").as_bytes(), lineside_disk::SECRET_MODE).unwrap();
     (certificate, key)
 }
