@@ -25,7 +25,8 @@ mod program;
 pub mod secret;
 mod space;
 mod system;
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests;
 pub mod text;
 pub mod toml_hint;
