@@ -43,7 +43,8 @@ sealed class Inspector
             // Another gateway would evade the rate limit.
             if (status != 429) current = (current + 1) % gateways.Length;
             var pauseMs = Math.Max(PauseMs, retryAfterMs);
-            if (attempt == AttemptsMax || clock.ElapsedMilliseconds + pauseMs >= deadlineMs) throw new IOException(failure);
+            var isTooLate = clock.ElapsedMilliseconds + pauseMs >= deadlineMs;
+            if (attempt == AttemptsMax || isTooLate) throw new IOException(failure);
             await Task.Delay((int)pauseMs).ConfigureAwait(false);
         }
     }

@@ -60,7 +60,7 @@ class Example:
 
     def __call__(self, urls, *images, model="surface-defects", deadline_ms=PATIENT_MS, **variables):
         """The program's output. Its exit code must agree."""
-        images = images or [GOOD]
+        images = images or (GOOD,)
         done = self.run(",".join(urls), model, deadline_ms, *images, **variables)
         assert (done.returncode, done.stderr) == (0 if done.stdout == "OK\n" * len(images) else 1, ""), done
         return done.stdout
