@@ -204,6 +204,10 @@ fn write(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<Option
         std::fs::rename(directory.join(FILE), directory.join(OLDER_FILE))?;
         file = open(directory)?;
     }
+    if file.metadata()?.len() == 0 {
+        // Syncing a new file does not make its name durable.
+        disk::sync_directory(directory)?;
+    }
     let mut bytes = texts.join("\n") + "\n";
     if has_partial_line(&mut file)? {
         bytes.insert(0, '\n');

@@ -3,7 +3,8 @@
 //! | Need | Provided by |
 //! |---|---|
 //! | A power cut leaves either the old or the new file | [`write_whole`], [`write_new`], [`make_whole`] |
-//! | A file belongs to its directory's owner, also with sudo | Those, [`open_to_append`], [`make_private_subdirectory`] |
+//! | A change survives a power cut | Those, [`rename`], [`remove`], [`sync_tree`] |
+//! | A file belongs to its directory's owner, also with sudo | The atomic writes, [`open_to_append`], [`make_private_subdirectory`] |
 //! | A damaged file is kept for inspection when it is recreated | [`set_aside`] |
 //! | No other user can read a file | [`check_secret`], [`check_directory`], [`tighten_if_empty`] |
 //! | Processes take turns in a directory | [`open_lock`] |
@@ -82,6 +83,34 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     retry_while_held(|| fs::rename(from, to))?;
     cut::after(Step::Renamed);
     sync_directory(parent(to))
+}
+
+/// Removes a file if it exists, and syncs the directory, so that a power cut does not bring the file back.
+///
+/// # Errors
+/// The removal or the sync fails.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match retry_while_held(|| fs::remove_file(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_directory(parent(path))),
+    }
+}
+
+/// Syncs a directory and all files and directories below it, before it gets its final name.
+///
+/// # Errors
+/// An entry cannot be opened, or the disk fails.
+pub fn sync_tree(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let kind = entry.file_type()?;
+        if kind.is_dir() {
+            sync_tree(&entry.path())?;
+        } else if kind.is_file() {
+            system::sync_file(&entry.path())?;
+        }
+    }
+    sync_directory(directory)
 }
 
 /// Like [`write_whole`], but never replaces a file. Of two concurrent writers, one succeeds and the other gets an

@@ -234,3 +234,16 @@ fn existing_file_never_changes_its_owner() {
     drop(open_to_append(&data.join("diary"), SECRET_MODE).unwrap());
     assert_eq!(fs::metadata(&secret).unwrap().uid(), 0);
 }
+
+#[test]
+fn removing_a_missing_file_succeeds_and_a_directory_fails() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("marker");
+    fs::write(&file, "").unwrap();
+    for _ in 0..2 {
+        remove(&file).unwrap();
+        assert!(!file.exists());
+    }
+    remove(&directory.path().join("missing/marker")).unwrap();
+    assert!(remove(directory.path()).is_err());
+}

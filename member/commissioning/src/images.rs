@@ -123,7 +123,11 @@ impl ImageSet {
                 images.push(image);
             }
         }
-        if images.is_empty() { Ok(()) } else { self.note_records(other.records()?) }
+        if images.is_empty() {
+            return Ok(());
+        }
+        disk::sync_tree(&self.directory)?;
+        self.note_records(other.records()?)
     }
 
     /// The records that were added, by id, also those whose image was deleted since.
@@ -175,7 +179,7 @@ impl ImageSet {
                 Some(label) => {
                     disk::rename(path, &self.folder(label)?.join(path.file_name().unwrap_or_default()))?;
                 }
-                None => fs::remove_file(path)?,
+                None => disk::remove(path)?,
             }
         }
         if label.is_none() && others.is_empty() { remove(&self.directory) } else { Ok(()) }
@@ -188,7 +192,7 @@ impl ImageSet {
     }
 
     pub(super) fn end_run(&self) -> io::Result<()> {
-        if self.has_open_run()? { fs::remove_file(self.directory.join(RUNNING)) } else { Ok(()) }
+        disk::remove(&self.directory.join(RUNNING))
     }
 
     /// Whether a run has begun and not ended.
@@ -232,5 +236,9 @@ fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
-    if disk::is_there(directory)? { fs::remove_dir_all(directory) } else { Ok(()) }
+    if !disk::is_there(directory)? {
+        return Ok(());
+    }
+    fs::remove_dir_all(directory)?;
+    directory.parent().map_or(Ok(()), disk::sync_directory)
 }

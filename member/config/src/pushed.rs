@@ -13,7 +13,7 @@
 //! midway.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -90,7 +90,7 @@ impl PushedSettings {
             return Ok(false);
         }
         let file = self.directory.join(GUARD_FILE);
-        if is_set { write(&file, GUARD.as_bytes()) } else { remove(&file) }.map(|()| true)
+        if is_set { write(&file, GUARD.as_bytes()) } else { disk::remove(&file) }.map(|()| true)
     }
 
     /// Reads the pushed settings. Returns `None` if none were pushed.
@@ -175,8 +175,8 @@ impl PushedSettings {
     /// # Errors
     /// A file operation fails.
     pub fn keep(&self) -> io::Result<()> {
-        remove(&self.directory.join(TRIAL_FILE))?;
-        match fs::rename(self.directory.join(PREVIOUS_FILE), self.directory.join(OLD_FILE)) {
+        disk::remove(&self.directory.join(TRIAL_FILE))?;
+        match disk::rename(&self.directory.join(PREVIOUS_FILE), &self.directory.join(OLD_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -190,23 +190,16 @@ impl PushedSettings {
         let before = self.directory.join(PREVIOUS_FILE);
         match disk::read(&before, SETTINGS_BYTES_MAX)? {
             None => {}
-            Some(text) if text.is_empty() => remove(&self.file())?,
+            Some(text) if text.is_empty() => disk::remove(&self.file())?,
             Some(text) => write(&self.file(), &text)?,
         }
-        remove(&self.directory.join(TRIAL_FILE))?;
-        remove(&before)
+        disk::remove(&self.directory.join(TRIAL_FILE))?;
+        disk::remove(&before)
     }
 }
 
 fn write(file: &Path, text: &[u8]) -> io::Result<()> {
     disk::write_whole(file, text, disk::SECRET_MODE)
-}
-
-fn remove(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,6 @@
 //! SIGTERM: the process exits, and that cannot be cancelled.
 
 use std::{
-    fs,
-    io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -253,10 +251,7 @@ fn persist(file: &Path, cordon: bool, by: &str) -> std::io::Result<()> {
     if cordon {
         return disk::write_whole(file, format!("cordoned by {by}\n").as_bytes(), 0o600);
     }
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    disk::remove(file)
 }
 
 fn persist_fault(cordon: bool, error: &FileWorkError) -> Fault {
@@ -268,6 +263,8 @@ fn persist_fault(cordon: bool, error: &FileWorkError) -> Fault {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -304,9 +304,7 @@ impl PartialCopy {
     /// A disk operation fails. The pieces are kept.
     pub fn finish(&self) -> io::Result<StoredCopy> {
         let Self { copy, manifest, directory, final_directory, .. } = self;
-        for file in &manifest.document().files {
-            File::open(file_path(directory, copy, &file.path))?.sync_all()?;
-        }
+        disk::sync_tree(directory)?;
         let copy = ModelCopy { partial: false, ..copy.clone() };
         let metadata = ReplicaMetadata { copy: copy.clone(), manifest: manifest.document().clone() };
         let metadata = serde_json::to_vec(&metadata).map_err(io::Error::other)?;

@@ -123,7 +123,7 @@ fn write_atomically(file: &Path, bytes: &[u8]) -> io::Result<()> {
         opened.write_all(bytes)?;
         // The USB stick may be removed immediately afterwards.
         opened.sync_all()?;
-        fs::rename(&temporary, file)
+        lineside_disk::rename(temporary.as_ref(), file)
     });
     if written.is_err() {
         drop(fs::remove_file(&temporary));

@@ -195,7 +195,7 @@ pub(super) async fn download(
             let name = entry?.file_name();
             // Files at the model's level may already exist from another version.
             if name == version.as_str() || !model.join(&name).exists() {
-                fs::rename(from.join(&name), model.join(&name))?;
+                lineside_disk::rename(&from.join(&name), &model.join(&name))?;
             }
         }
         fs::remove_dir_all(&stored.repository)

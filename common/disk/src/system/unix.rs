@@ -87,6 +87,10 @@ pub(crate) fn replace_empty_directory(from: &Path, to: &Path) -> io::Result<()> 
     fs::rename(from, to)
 }
 
+pub(crate) fn sync_file(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     unless_unsupported(File::open(path)?.sync_all())
 }

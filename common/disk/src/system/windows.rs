@@ -145,6 +145,11 @@ pub(crate) fn replace_empty_directory(from: &Path, to: &Path) -> io::Result<()> 
     })
 }
 
+pub(crate) fn sync_file(path: &Path) -> io::Result<()> {
+    // Flushing needs write access.
+    retry_while_held(|| OpenOptions::new().write(true).open(path))?.sync_all()
+}
+
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     // Flushing needs write access, which a user may lack for a parent such as `C:\`.
     let directory = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);

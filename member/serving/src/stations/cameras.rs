@@ -315,8 +315,7 @@ fn store(directory: &Path, files: Vec<(String, Option<Secret>)>) -> io::Result<(
                 disk::make_private_subdirectory(directory)?;
                 disk::write_whole(&file, content.as_bytes(), disk::SECRET_MODE)?;
             }
-            None if disk::is_there(&file)? => fs::remove_file(file)?,
-            None => {}
+            None => disk::remove(&file)?,
         }
     }
     Ok(())

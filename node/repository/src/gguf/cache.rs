@@ -106,6 +106,8 @@ pub fn convert(file: &Path, sha256: &str, cache: Option<&Path>) -> Result<Conver
     let unfinished = TempDir::with_prefix_in(UNFINISHED_PREFIX, &directory)?;
     write(file, unfinished.path())?;
     Origin::of(file, graph_hash(&unfinished.path().join(GRAPH))?)?.write(unfinished.path())?;
+    // The graph's hash would not reveal a tokenizer that a power cut has emptied.
+    lineside_disk::sync_tree(unfinished.path())?;
     // If another node that shares the cache finished first, use its graph.
     let is_cached = || Origin::read(&folder).is_some_and(|origin| origin.matches_graph(&graph));
     if fs::rename(unfinished.path(), &folder).is_err() && !is_cached() {

@@ -155,9 +155,7 @@ fn insert(model: &Path, opener: &Opener<'_>, home: &Path, key: &str) -> Result<P
     let written = TempDir::with_prefix_in(UNFINISHED_PREFIX, home).map_err(describe)?;
     write_optimised(model, opener, written.path())?;
     let digits = hash(written.path()).map_err(describe)?;
-    for file in files(written.path()).map_err(describe)? {
-        File::open(file).and_then(|file| file.sync_all()).map_err(describe)?;
-    }
+    lineside_disk::sync_tree(written.path()).map_err(describe)?;
     let directory = home.join(entry_name(key, &digits));
     // Another process may have stored the same contents first, in which case its directory is used.
     if let Err(error) = fs::rename(written.path(), &directory)
