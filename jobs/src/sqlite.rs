@@ -6,10 +6,11 @@
 //! ```
 //!
 //! One thread writes, with group commit: concurrent operations share one flush, and complete after it ([`worker`]). A
-//! second thread reads, so that reads never wait for a flush and a long listing delays no job. A body's file is written
-//! before the row that references it. An unreferenced file is deleted at once, or at the next start.
+//! second thread reads, so that a long listing delays no job, and only a new result waits for a [`flush`]. A body's
+//! file is written before the row that references it. An unreferenced file is deleted at once, or at the next start.
 
 mod copied;
+mod flush;
 mod payload;
 mod rows;
 mod table;
@@ -32,6 +33,7 @@ use crate::{
     NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
     id::RANDOM_BITS, replication::Copies,
 };
+use flush::Unflushed;
 use payload::{Body, FileGuard, Payloads};
 use table::Table;
 pub use table::changes_since;
@@ -83,6 +85,7 @@ pub struct SqliteStore {
     reader: Worker,
     table: Worker,
     payloads: Payloads,
+    unflushed: Arc<Unflushed>,
     changes: broadcast::Sender<Arc<Job>>,
     /// The most recently assigned job number.
     number: AtomicU64,
@@ -119,6 +122,7 @@ impl SqliteStore {
             table: Worker::start(table)?,
             reader,
             payloads,
+            unflushed: Arc::new(Unflushed::new(&file)),
             changes,
             number: AtomicU64::new(0),
             copies: Arc::default(),
@@ -227,6 +231,7 @@ impl JobStore for SqliteStore {
             else {
                 return Ok(None);
             };
+            self.unflushed.flush(id, &self.table).await?;
             Ok(Some(head.with(self.load(body).await?)))
         })
     }
@@ -282,7 +287,18 @@ impl JobStore for SqliteStore {
                 }
                 Ended::Failed { answer: None, .. } | Ended::Again { .. } | Ended::NotRun { .. } => None,
             };
-            self.table.call(Durability::Crash, move |table| table.end(ticket, &ended, body, now)).await
+            let unflushed = Arc::clone(&self.unflushed);
+            let end = move |table: &mut Table| {
+                if body.is_some() {
+                    unflushed.add(ticket);
+                }
+                table.end(ticket, &ended, body, now)
+            };
+            let job = self.table.call(Durability::Crash, end).await?;
+            if self.unflushed.is_full() {
+                self.unflushed.flush(ticket.id, &self.table).await?;
+            }
+            Ok(job)
         })
     }
 

@@ -75,8 +75,6 @@ pub(super) struct Payloads {
 
 impl Payloads {
     pub(super) fn open(directory: &Path) -> Result<Self, StoreError> {
-        fs::create_dir_all(directory.parent().unwrap_or(directory))
-            .map_err(|error| broken(directory, &error))?;
         lineside_disk::make_private_subdirectory(directory).map_err(|error| broken(directory, &error))?;
         Ok(Self { directory: directory.to_owned(), files: FileWorker::default() })
     }
