@@ -71,6 +71,8 @@ put() { # MODE FROM TO: whole or not at all, and only where it differs
     if cmp -s "$2" "$3" && [ ! -L "$3" ]; then return; fi
     changed=yes
     run install -D -m "$1" "$2" "$3.new"
+    # Otherwise a power cut can leave an empty file in the old one's place.
+    run sync "$3.new"
     run mv -f "$3.new" "$3"
 }
 put_link() { # TO NAME
@@ -147,6 +149,7 @@ install_lineside() {
     put_user
     put_files
     put_service
+    run sync -f "$program" "$settings"
     restart
     remove_old_library
     [ -n "$dry" ] || say "Lineside $version is installed."
