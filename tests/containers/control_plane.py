@@ -8,8 +8,6 @@ import secrets
 from harness import Process, ProcessGroup
 from podman import attempt, output
 
-SERVER = "https://127.0.0.1:6443"
-
 
 class Program(Process):
     def __init__(self, home, command, probe):
@@ -32,13 +30,14 @@ def kubectl(*arguments, **options):
 
 
 @contextlib.contextmanager
-def control_plane(home):
+def control_plane(home, address="127.0.0.1"):
     """Sets KUBECONFIG, and the places where Helm and kubectl write."""
+    server = f"https://{address}:6443"
     token, key, config = secrets.token_hex(), home / "accounts.key", home / "kubeconfig"
     (home / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
     output("openssl", "genrsa", "-out", key)
     entries = {
-        "cluster": {"server": SERVER, "certificate-authority": f"{home}/apiserver.crt"},
+        "cluster": {"server": server, "certificate-authority": f"{home}/apiserver.crt"},
         "user": {"token": token},
         "context": {"cluster": "test", "user": "test"},
     }
@@ -50,13 +49,15 @@ def control_plane(home):
 
     succeeds = lambda *command: lambda: attempt(*command).returncode == 0
     api_server = [
-        "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1", f"--cert-dir={home}",
-        f"--token-auth-file={home}/tokens.csv", "--authorization-mode=RBAC", f"--service-account-issuer={SERVER}",
+        "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--bind-address={address}", f"--cert-dir={home}",
+        f"--token-auth-file={home}/tokens.csv", "--authorization-mode=RBAC", f"--service-account-issuer={server}",
         f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
         # No pod talks to it, but it insists on an address other than loopback.
         "--advertise-address=10.0.0.1", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.43.0.0/24",
         # Only a kubelet's reports would lift the taint of a new node.
         "--disable-admission-plugins=TaintNodesByCondition",
+        # No DNS knows the nodes' names.
+        "--kubelet-preferred-address-types=InternalIP",
     ]  # fmt: skip
     client = [f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"]
     controllers = ["kube-controller-manager", *client, "--controllers=daemonset,garbagecollector,serviceaccount"]

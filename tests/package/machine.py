@@ -45,10 +45,6 @@ class Network:
         self.directory.joinpath(name).write_text(str(machine.pid))
         return machine
 
-    def plug(self, name: str, is_plugged: bool) -> None:
-        """Puts a machine's cable in, or pulls it."""
-        ip("link", "set", f"{self.switch}-{name}", "up" if is_plugged else "down")
-
     def close(self) -> None:
         """Cuts the power of all machines."""
         for machine in self.machines:
@@ -64,7 +60,7 @@ class Machine:
     """A machine that can be told commands, as root."""
 
     def __init__(self, name: str, address: str, switch: str) -> None:
-        self.name, self.address = name, address
+        self.name, self.address, self.port = name, address, f"{switch}-{name}"
         booting = subprocess.Popen([HERE / "boot", pathlib.Path(os.environ["GROUP"], switch), name])
         command = pathlib.Path(f"/proc/{booting.pid}/comm")
         children = pathlib.Path(f"/proc/{booting.pid}/task/{booting.pid}/children")
@@ -72,10 +68,18 @@ class Machine:
         wait_until(lambda: command.read_text() == "unshare\n" and children.read_text().strip())
         self.pid = int(children.read_text())
         wait_until(lambda: self.tries("systemctl is-active machine.target"))
-        ip("link", "add", "eth0", "netns", str(self.pid), "type", "veth", "peer", "name", f"{switch}-{name}")
-        ip("link", "set", f"{switch}-{name}", "master", switch, "up")
+        ip("link", "add", "eth0", "netns", str(self.pid), "type", "veth", "peer", "name", self.port)
+        ip("link", "set", self.port, "master", switch, "up")
         self.run(f"ip address add {address}/24 dev eth0 && ip link set eth0 up")
         self.before = self.changes()
+
+    def plug(self, is_plugged: bool) -> None:
+        """Puts its cable in, or pulls it."""
+        ip("link", "set", self.port, "up" if is_plugged else "down")
+
+    def write(self, path: str, text: str) -> None:
+        self.file(path).parent.mkdir(exist_ok=True)
+        self.file(path).write_text(text)
 
     def tries(self, command: str) -> subprocess.CompletedProcess[str] | None:
         """What became of a command, if it went well."""

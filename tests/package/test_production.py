@@ -1,106 +1,15 @@
-"""The manual's checklist for production, to the letter: the .deb, keepalived and Prometheus, each under systemd."""
+"""The manual's checklist for production: the .deb, keepalived and Prometheus, each under systemd."""
 
 import contextlib
-import itertools
 import os
-import shlex
-import shutil
-import subprocess
-import sys
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from harness import ROOT, poll
-from machine import DEBIAN, Network, ip
-
-sys.path.append(str(ROOT / "tests/manual"))
-from steps import Command, Directive, File, completed, parse
-
-PAGE = ROOT / "docs/operations/production.md"
-ADDRESSES = {"press": 7, "weld": 8, "hq": 10}
-MEMBERS = ["press", "weld"]
-CAMERA = "10.0.0.20"
-# Where `Machine.copy` puts a package.
-HOME = "/tmp"
-# A push restarts both members, one after the other.
-STEP_TIMEOUT_S = 240
-
-
-class Camera(BaseHTTPRequestHandler):
-    """Shows another good part in each snapshot."""
-
-    images = itertools.cycle(sorted((ROOT / "models/samples/surface-defects").glob("ok-*.png")))
-
-    def do_GET(self):
-        image = next(self.images).read_bytes()
-        self.send_response(200)
-        self.send_header("Content-Type", "image/png")
-        self.send_header("Content-Length", str(len(image)))
-        self.end_headers()
-        self.wfile.write(image)
-
-    def log_message(self, *_):
-        pass
-
-
-def run(machine, command, text):
-    """Repeats a command until it ends and prints as the page shows it, and returns its output."""
-    # Without this process's settings and proxies.
-    script = f"cd {HOME} && env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME={HOME} bash -ec {shlex.quote(text)}"
-    done, problem = None, None
-
-    def attempt():
-        nonlocal done, problem
-        done = machine.told(script)
-        if done.returncode != command.exit_code:
-            problem = f"it exits with {done.returncode}"
-        else:
-            problem = command.output.mismatch(done.stdout) if command.output else None
-        return problem is None
-
-    print(f"\n{machine.name}$ {text}", flush=True)
-    is_done = poll(attempt, STEP_TIMEOUT_S)
-    assert done is not None
-    print(done.stdout, done.stderr, sep="", end="", flush=True)
-    assert is_done, f"{machine.name}$ {text}\n({problem})\n{machine.told('journalctl --lines=40 --no-pager').stdout}"
-    return done.stdout
-
-
-def follow(steps, network, machines):
-    outputs, unsaved = [], []
-    for step in steps:
-        match step:
-            case File():
-                unsaved.append(step)
-            case Command(prompt, text):
-                for name in MEMBERS if prompt == "both" else [prompt]:
-                    for file in unsaved:
-                        path = machines[name].file(file.path if file.path.startswith("/") else f"{HOME}/{file.path}")
-                        path.parent.mkdir(exist_ok=True)
-                        path.write_text(file.text)
-                    outputs.append(run(machines[name], step, completed(text, outputs)))
-                unsaved.clear()
-            case Directive("copy", argument):
-                source, target, *names = argument.split()
-                for name in names:
-                    shutil.copy(machines[source].file(f"{HOME}/{name}"), machines[target].file(HOME))
-            case Directive("plug" | "unplug" as action, name):
-                network.plug(name, action == "plug")
-            case Directive("needs", packages):
-                # tests/package/run has installed them, since there is no network here.
-                subprocess.run(["dpkg-query", "--show", *packages.split()], check=True)
-            case _:
-                raise AssertionError(f"nothing follows {step}")
+from checklist import ADDRESSES, MEMBERS, PAGE, camera, follow
+from machine import DEBIAN, Network
 
 
 def test_the_checklist_leads_to_a_line_that_survives_a_pulled_plug(tmp_path):
-    with contextlib.ExitStack() as cleanup:
-        network = cleanup.enter_context(contextlib.closing(Network(tmp_path, "plant", "10.0.0")))
-        ip("address", "add", f"{CAMERA}/24", "dev", "plant")
-        camera = cleanup.enter_context(ThreadingHTTPServer((CAMERA, 80), Camera))
-        threading.Thread(target=camera.serve_forever, daemon=True).start()
-        cleanup.callback(camera.shutdown)
+    with contextlib.closing(Network(tmp_path, "plant", "10.0.0")) as network, camera(network.switch):
         machines = {name: network.machine(name, host) for name, host in ADDRESSES.items()}
         for name in MEMBERS:
             machines[name].copy(DEBIAN, os.environ["NEW"])
-        follow(parse(PAGE.read_text()), network, machines)
+        follow(PAGE.read_text(), machines)
