@@ -20,8 +20,10 @@ MEMBERS = ["press", "weld"]
 CAMERA = "10.0.0.20"
 # Where `Machine.copy` puts a package.
 HOME = "/tmp"
-# A push restarts both members, one after the other.
-STEP_TIMEOUT_S = 240
+# A push restarts both members, one after the other, and one of them may be emulated.
+STEP_TIMEOUT_S = 600
+# QEMU's guest agent logs each of its calls.
+JOURNAL = "journalctl --no-pager | grep -v qemu-ga | tail -n 40"
 
 
 class Camera(BaseHTTPRequestHandler):
@@ -71,7 +73,7 @@ def run(machine, command, text):
     is_done = poll(attempt, STEP_TIMEOUT_S)
     assert done is not None
     print(done.stdout, done.stderr, sep="", end="", flush=True)
-    assert is_done, f"{machine.name}$ {text}\n({problem})\n{machine.told('journalctl --lines=40 --no-pager').stdout}"
+    assert is_done, f"{machine.name}$ {text}\n({problem})\n{machine.told(JOURNAL).stdout}"
     return done.stdout
 
 
