@@ -78,6 +78,7 @@ def run(machine, command, text):
 
 
 def follow(page, machines):
+    """Returns the output of each command."""
     outputs, unsaved = [], []
     for step in parse(page):
         match step:
@@ -100,3 +101,4 @@ def follow(page, machines):
                 subprocess.run(["dpkg-query", "--show", *packages.split()], check=True)
             case _:
                 raise AssertionError(f"nothing follows {step}")
+    return outputs

@@ -12,4 +12,5 @@ def test_the_checklist_leads_to_a_line_that_survives_a_pulled_plug(tmp_path):
         machines = {name: network.machine(name, host) for name, host in ADDRESSES.items()}
         for name in MEMBERS:
             machines[name].copy(DEBIAN, os.environ["NEW"])
-        follow(PAGE.read_text(), machines)
+        outputs = follow(PAGE.read_text(), machines)
+        assert not any("no CA host is running" in output for output in outputs)
