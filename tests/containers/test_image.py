@@ -55,7 +55,8 @@ def test_what_the_release_before_stored_outlasts_an_upgrade_and_a_restore(shell)
     def stored():
         member.wait_until(lambda: fetch(GATEWAY, "/v2/models/pushed/ready"))
         headers = {"X-Api-Key": key}
-        (record,) = member.wait_until(lambda: request(GATEWAY, "GET", "/v1/records", headers=headers).json()["records"])
+        # An error until the gateway knows the new key.
+        (record,) = member.wait_until(lambda: request(GATEWAY, "GET", "/v1/records", headers=headers).json().get("records"))
         image = request(GATEWAY, "GET", f"/v1/records/{record['id']}/image", headers=headers).body
         return record["part"], record["verdict"], image
 
