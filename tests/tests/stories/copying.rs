@@ -83,6 +83,20 @@ async fn a_model_is_pushed_to_one_machine_and_removed_from_all() {
 }
 
 #[tokio::test]
+async fn the_same_files_can_be_pushed_under_several_names_at_once() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let plan = empty(&cluster, "press");
+    cluster.start(plan).await;
+    let file = cluster.models().join("add/1/model.onnx").display().to_string();
+    let push = async |name: &str| {
+        let pushed = cluster.lineside("press", &["models", "push", &file, "--name", name]).await;
+        assert_eq!(pushed.code, Some(0), "{pushed:?}");
+        serves(&cluster, "press", name, &[1]).await;
+    };
+    tokio::join!(push("one"), push("two"), push("three"), push("four"));
+}
+
+#[tokio::test]
 async fn what_a_person_put_somewhere_stays_there_when_its_model_is_removed() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     cluster.start(Plan::up("press").set("node.share", true)).await;

@@ -328,9 +328,9 @@ impl Catalog {
             self.versions = versions;
         }
         let abandoned: Vec<_> =
-            server.offered().values().filter(|offered| offered.is_abandoned()).cloned().collect();
+            server.offered().iter().filter(|offered| offered.is_abandoned()).cloned().collect();
         for offered in abandoned {
-            server.offered().remove(&offered.partial.copy.manifest);
+            server.end_offer(&offered.partial);
             offered.partial.abandon();
         }
     }
@@ -348,7 +348,7 @@ impl Catalog {
         }
         if is_settled {
             let offered: Vec<_> =
-                server.offered().values().map(|offered| offered.partial.copy.clone()).collect();
+                server.offered().iter().map(|offered| offered.partial.copy.clone()).collect();
             let fetched = plan.fetch.iter().map(|wanted| &wanted.copy);
             self.store.clear_up(&fetched.chain(&offered).collect::<Vec<_>>());
         }

@@ -235,8 +235,7 @@ impl Catalog {
         {
             return Ok(result(same.version, Vec::new()));
         }
-        let offered = server.offered().get(&hash).cloned();
-        let offered = offered.filter(|offered| {
+        let offered = server.offers_of(hash).into_iter().find(|offered| {
             offered.partial.copy.name == *name
                 && version.is_none_or(|version| version == offered.partial.copy.version)
         });
@@ -277,14 +276,14 @@ impl Catalog {
         let missing = offered.missing();
         if missing.is_empty() {
             if let Err(fault) = check_placement(needs, &offered.partial, members) {
-                server.offered().remove(&hash);
+                server.end_offer(&offered.partial);
                 offered.partial.abandon();
                 return Err(fault);
             }
             if params.validate && self.needs_trial(&offered, existing, server)? {
                 return Ok(Offered::Unvalidated(offered, before));
             }
-            server.offered().remove(&hash);
+            server.end_offer(&offered.partial);
             let stored = offered.partial.finish().map_err(|error| storage_fault(&StoreError::Disk(error)))?;
             self.stored.push(stored);
         }
@@ -307,8 +306,7 @@ impl Catalog {
             Ok(Some(models)) => Ok(models.iter().all(serves_here)),
             Ok(None) => Ok(true),
             Err(why) => {
-                // Release the version number for the next push.
-                server.offered().remove(&partial.copy.manifest);
+                server.end_offer(partial);
                 partial.abandon();
                 Err(rejected(why))
             }
@@ -348,7 +346,7 @@ impl Catalog {
         let partial = self.store.begin(&copy, manifest).map_err(|error| storage_fault(&error))?;
         let here = partial.here().map_err(|error| storage_fault(&StoreError::Disk(error)))?;
         let offered = Fetching::new(partial, here);
-        server.offered().insert(copy.manifest, Arc::clone(&offered));
+        server.offered().push(Arc::clone(&offered));
         Ok(offered)
     }
 }
@@ -394,7 +392,7 @@ fn next_version(
     name: &ModelName,
 ) -> ModelVersion {
     let offered = server.offered();
-    let offered = offered.values().map(|offered| &offered.partial.copy).filter(|copy| copy.name == *name);
+    let offered = offered.iter().map(|offered| &offered.partial.copy).filter(|copy| copy.name == *name);
     let highest = taken.chain(offered.map(|copy| copy.version)).max();
     ModelVersion(highest.map_or(1, |highest| highest.0.saturating_add(1)))
 }

@@ -168,8 +168,8 @@ pub(super) type ReplySender<T> = oneshot::Sender<Result<T, Fault>>;
 pub struct PieceServer {
     node: Node,
     requests: mpsc::Sender<Request>,
-    /// The pushes in progress.
-    offered: Mutex<BTreeMap<ContentHash, Arc<Fetching>>>,
+    /// The pushes in progress. Several can have the same content, under different names or versions.
+    offered: Mutex<Vec<Arc<Fetching>>>,
     sources: ArcSwap<BTreeMap<ContentHash, VersionSource>>,
     desired: ArcSwap<DesiredState>,
     fetching: ArcSwapOption<Fetching>,
@@ -216,8 +216,18 @@ impl PieceServer {
     }
 
     /// Locks the pushes in progress.
-    pub(crate) fn offered(&self) -> MutexGuard<'_, BTreeMap<ContentHash, Arc<Fetching>>> {
+    pub(crate) fn offered(&self) -> MutexGuard<'_, Vec<Arc<Fetching>>> {
         self.offered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the pushes in progress with this content.
+    pub(crate) fn offers_of(&self, manifest: ContentHash) -> Vec<Arc<Fetching>> {
+        self.offered().iter().filter(|offered| offered.partial.copy.manifest == manifest).cloned().collect()
+    }
+
+    /// Ends a push, which releases its version number.
+    pub(crate) fn end_offer(&self, partial: &PartialCopy) {
+        self.offered().retain(|offered| offered.partial.copy != partial.copy);
     }
 
     /// Reserves download bandwidth for `bytes`, and returns the delay before requesting them.
@@ -378,8 +388,7 @@ impl PieceServer {
             }
             (Ok(_), None) => return Ok(()),
         };
-        // Release the version number for the next push.
-        self.offered().remove(&partial.copy.manifest);
+        self.end_offer(partial);
         let remedy = if broken.is_some() {
             "Change region and model together in the web UI, or set the station's `version` first"
         } else if misfit.is_some() {
@@ -397,24 +406,25 @@ impl PieceServer {
 
     /// Writes a piece of a push.
     async fn put(&self, PieceParams { manifest, piece }: PieceParams, bytes: Bytes) -> Result<(), Fault> {
-        let offered = self.offered().get(&manifest).cloned();
-        let offered = offered.ok_or_else(|| {
-            Fault::new(
-                FaultCode::InvalidRequest,
-                "nothing with that content was offered; begin with models.offer",
-            )
-        })?;
-        let partial = offered.partial.clone();
+        let offers = self.offers_of(manifest);
+        if offers.is_empty() {
+            let text = "nothing with that content was offered; begin with models.offer";
+            return Err(Fault::new(FaultCode::InvalidRequest, text));
+        }
         let write = move || {
             yield_to_the_network();
-            Ok(partial.write(piece, &bytes))
+            let write_to = |offered: &Arc<Fetching>| {
+                // A push that has the piece may have ended already, and its files have moved.
+                if offered.has(piece) {
+                    return Ok(());
+                }
+                offered.partial.write(piece, &bytes).map(|()| offered.arrived(piece))
+            };
+            // A piece names only its content, so it goes to all such pushes. A broken one must not fail the others.
+            Ok(offers.iter().map(write_to).reduce(Result::or).unwrap_or(Ok(())))
         };
-        let written = self.files.run(write).await;
-        match written {
-            Ok(Ok(())) => {
-                offered.arrived(piece);
-                Ok(())
-            }
+        match self.files.run(write).await {
+            Ok(Ok(())) => Ok(()),
             Ok(Err(error @ StoreError::WrongBytes)) => {
                 Err(Fault::new(FaultCode::InvalidParams, error.to_string()))
             }
