@@ -141,7 +141,7 @@ struct Tensors {
 /// Returns a tensor's location in shared memory, or `None` if the message carries its data.
 ///
 /// # Errors
-/// The shared memory parameters are incomplete.
+/// The shared memory parameters are incomplete or invalid.
 fn place(parameters: &HashMap<String, InferParameter>) -> Result<Option<Place>, String> {
     let choice = |name: &str| parameters.get(name).and_then(|value| value.parameter_choice.as_ref());
     let number = |name: &str| match choice(name) {
@@ -156,7 +156,9 @@ fn place(parameters: &HashMap<String, InferParameter>) -> Result<Option<Place>, 
             "shared memory needs the parameters shared_memory_region, a string, and shared_memory_byte_size";
         return Err(text.to_owned());
     };
-    let offset = number("shared_memory_offset").unwrap_or(0);
+    let offset = choice("shared_memory_offset")
+        .map_or(Some(0), |_| number("shared_memory_offset"))
+        .ok_or("the parameter shared_memory_offset must be an integer of 0 or more")?;
     Ok(Some(Place { region: region.clone(), offset, byte_size }))
 }
 

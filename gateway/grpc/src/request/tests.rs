@@ -115,6 +115,22 @@ fn wrong_inputs_are_refused_in_words() {
 }
 
 #[test]
+fn an_invalid_shared_memory_offset_is_rejected() {
+    let offset_of = |offset: Option<Parameter>| {
+        let region = ("shared_memory_region", Parameter::Text("r".into()));
+        let all = [region, ("shared_memory_byte_size", Parameter::Integer(4))].into_iter();
+        let all = all.chain(offset.map(|offset| ("shared_memory_offset", offset)));
+        let parameters = all.map(|(name, value)| (name.to_owned(), parameter(value))).collect();
+        place(&parameters).map(|place| place.unwrap().offset)
+    };
+    assert_eq!(offset_of(None), Ok(0));
+    assert_eq!(offset_of(Some(Parameter::Integer(8))), Ok(8));
+    for invalid in [Parameter::Integer(-8), Parameter::Text("8".into()), Parameter::Number(8.0)] {
+        assert!(offset_of(Some(invalid)).unwrap_err().contains("shared_memory_offset"));
+    }
+}
+
+#[test]
 fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
     let mut message = request(vec![], vec![]);
     let mut set =
