@@ -1,8 +1,9 @@
-"""A plant of 0.5.0 is upgraded while it runs: on slow cables, with a standby, required keys and a rate limit."""
+"""A released plant is upgraded while it runs: on unequal machines, with a standby, required keys and a rate limit."""
 
 import collections
 import contextlib
 import itertools
+import os
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -16,10 +17,22 @@ from pair import Pair
 
 pytestmark = pytest.mark.full
 
-MBIT = 100
+MBIT = {"press": 1000, "weld": 100, "paint": 30}
+OTHER_MBIT = 100
 PAUSE_S = 0.1
 # The active member, which is also the CA host, goes between the two others.
 ORDER = ["weld", "press", "paint"]
+
+
+@contextlib.contextmanager
+def one_core():
+    """A process that this thread starts meanwhile inherits the limit."""
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(cores)})
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, cores)
 
 
 class Clients:
@@ -68,14 +81,16 @@ class Clients:
             client.result()
 
 
-def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path):
-    released = subprocess.check_output([ROOT / "tests/released/binary", "2bf49e9"], text=True).strip()
+@pytest.mark.parametrize(("commit", "version"), [("2bf49e9", "0.5.0"), ("f80b31d", "0.6.0")])
+def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path, commit, version):
+    released = subprocess.check_output([ROOT / "tests/released/binary", commit], text=True).strip()
     with contextlib.ExitStack() as cleanup:
         pair = Pair(tmp_path, cleanup, binary=released)
-        pair.join("paint", binary=released)
+        with one_core():
+            pair.join("paint", binary=released)
         pair.lan.add("hq")
         for name in pair.lan.machines:
-            pair.lan.limit(name, MBIT)
+            pair.lan.limit(name, MBIT.get(name, OTHER_MBIT))
         pair.press.command("models", "push", write_models(tmp_path / "echoes") / "same", timeout=3 * TIMEOUT_S)
         pair.start_line("modbus")
 
@@ -97,16 +112,19 @@ def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path):
                 assert [status(name, wrong) for wrong in ["", revoked]] == [401, 401]
                 pair.wait_until(lambda name=name: status(name, limited) == 429)
 
+        versions = lambda: [row["member"]["software"] for row in pair.press.rpc("cluster.members")["members"]]
         settle()
+        assert versions() == [version] * len(ORDER)
         with contextlib.closing(Clients(pair, key)) as clients:
             clients.wait_for_more()
             for name in ORDER:
                 pair.members[name].binary = PROGRAM
-                pair.restart(name)
+                with one_core() if name == "paint" else contextlib.nullcontext():
+                    pair.restart(name)
                 settle()
                 clients.wait_for_more()
                 pair.convey(10)
         pair.check()
         assert any(one.part.is_bad for one in pair.conveyor.outcomes)
-        assert all(row["member"]["software"] != "0.5.0" for row in pair.press.rpc("cluster.members")["members"])
+        assert version not in versions()
         print(f"{clients.served.total()} requests, {len(pair.conveyor.outcomes)} parts")
