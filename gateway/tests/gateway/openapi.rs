@@ -270,6 +270,9 @@ async fn every_route_answers_as_the_document_says() {
             assert!(is_good, "{} with its example as {media:?}: {}", operation.path, reply.text());
             if operation.path.contains("{model}") {
                 cases.push(("of nobody", "nobody", headers.clone(), body.clone()));
+            }
+            // A push runs no model: this would repeat the case above, and its wait for a version that never loads.
+            if operation.path.contains("{model}") && operation.verb != "PUT" {
                 cases.push(("that is torn", "torn", headers.clone(), body.clone()));
             }
             if operation.spec["requestBody"].is_object() {
