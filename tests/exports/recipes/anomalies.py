@@ -16,7 +16,7 @@ TRAINING_IMAGES = 40
 
 
 def part(random, width, height, faulty):
-    left, top = random.integers(0, 512 - max(width, height), 2)
+    left, top = random.integers(0, 512 - max(width, height), 2).tolist()
     image = original("gravel").crop((left, top, left + width, top + height)).convert("RGB")
     if faulty:
         x, y = random.uniform(0.1, 0.6, 2) * image.size
