@@ -11,6 +11,7 @@
 //! | Connection lost, or internal error | Maybe | Retry once, after a short backoff |
 //! | The peer's process died | Maybe | Retry once, without backoff |
 //! | A second peer's process died | Maybe | Fail as not retryable: the request may be the cause |
+//! | A second peer's port was closed before the retry | No | Reroute at once to an untried peer |
 //! | The peer stalled | Maybe | Start a concurrent attempt; the first response wins |
 //! | The model failed | Yes | Retry once on another peer, to distinguish bad input from a bad peer |
 //! | Too large for the node's memory | – | Reroute at once to an untried peer, which may have more |
@@ -155,6 +156,12 @@ impl History {
     #[must_use]
     pub(crate) const fn saw_busy(&self) -> bool {
         self.busy > 0
+    }
+
+    /// Returns whether a peer's process has died during an attempt.
+    #[must_use]
+    pub(crate) const fn saw_crash(&self) -> bool {
+        self.crashes > 0
     }
 
     /// Returns the number of attempts started.

@@ -15,7 +15,7 @@ mod text;
 use std::{num::NonZeroU8, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use lineside_mesh::{Demand, Destination, Forecast, Mesh, Reply};
+use lineside_mesh::{CallFailure, Demand, Destination, Forecast, Mesh, Reply};
 use lineside_util::time::micros;
 use lineside_wire::{InferParams, LoadReport, ModelName, NodeId, Parameter, RunReport, decode_part};
 use tokio::time::Instant;
@@ -237,6 +237,26 @@ impl<T: Transport> Pool<T> {
                 self.balancer.lease_preferring_local(|| None, None, wanted, &[], shape, now)
             }
             result => result,
+        }
+    }
+
+    /// Runs an attempt that follows a crash, and fails it as unsent if its peer was already dead.
+    ///
+    /// A connection to a dead process looks open until it is used. Without the probe, two nodes that died unnoticed
+    /// would use up the call's runs, and the call would be blamed for both crashes.
+    async fn unless_dead<R>(
+        &self,
+        to: Destination,
+        attempt: impl Future<Output = R>,
+    ) -> Result<R, CallFailure> {
+        tokio::select! {
+            // The probe must leave before the request, which could itself close the port.
+            biased;
+            true = self.transport.is_port_closed(to) => {
+                let reason = "connection refused: its process has exited".to_owned();
+                Err(CallFailure::Lost { node: to.node, sent: false, died: true, reason })
+            }
+            output = attempt => Ok(output),
         }
     }
 

@@ -32,7 +32,7 @@ pub(crate) const PROBE: &[u8] = &[0];
 
 /// Returns whether a probe of `address` is refused. `false` means that the port is open, or that the host is down.
 ///
-/// Sends one byte and waits at most 20 ms. Cancel-safe.
+/// Sends one byte when it is first polled, and waits at most 20 ms. Cancel-safe.
 pub(crate) async fn is_port_closed(address: SocketAddr) -> bool {
     let any = match address {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, Plan, TestCluster, add_by_quic};
+use lineside_tests::{Addends, Plan, TestCluster, add_by_http, add_by_quic};
 use lineside_wire::Role;
 use tokio::time::sleep;
 
@@ -23,6 +23,31 @@ async fn nothing_is_lost_when_one_of_three_nodes_is_killed_under_load() {
     let tally = load.end().await;
     tally.assert_nothing_lost();
     assert_eq!(tally.by(weld), before.by(weld), "a dead node answered");
+}
+
+#[tokio::test]
+async fn a_request_reaches_the_third_node_when_two_were_killed_while_the_gateway_was_idle() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let names = ["press", "weld", "paint"];
+    let gateway =
+        Plan::gateway("gateway").set("gateway.balancing", "round_robin").set("gateway.slow_start", "0s");
+    cluster.start_all(names.map(Plan::node).into_iter().chain([gateway])).await;
+    let mut http = cluster.http("gateway");
+    let addends = Addends::new(2.0, 3.0);
+    let mut add = async || addends.read(&add_by_http(&mut http, addends, &[]).await.unwrap()).unwrap();
+    // Meanwhile the gateway connects, and learns that the nodes' ports can be probed. Nothing shows the end of that.
+    for _ in 0..300 {
+        add().await;
+    }
+    // The two other nodes are next in turn.
+    let last = add().await.node;
+    for name in names {
+        if cluster.member(name).node() != last {
+            cluster.member_mut(name).kill();
+        }
+    }
+    let response = add().await;
+    assert!(response.is_correct && response.node == last, "{response:?}");
 }
 
 #[tokio::test]
@@ -92,7 +117,7 @@ async fn without_any_node_the_gateway_says_so_and_comes_back_with_the_node() {
     cluster.member_mut("press").kill();
     cluster.sees("gateway", "press", "is down", |row| row.state == "down").await;
 
-    let answer = lineside_tests::add_by_http(&mut http, addends, &[]).await.unwrap();
+    let answer = add_by_http(&mut http, addends, &[]).await.unwrap();
     assert_eq!(answer.status, 503, "{}", answer.text());
     assert!(answer.header("retry-after").is_some(), "when to come again");
     assert_eq!((&answer.json()["executed"], &answer.json()["retryable"]), (&"no".into(), &true.into()));
@@ -100,7 +125,7 @@ async fn without_any_node_the_gateway_says_so_and_comes_back_with_the_node() {
     cluster.restart("press").await;
     cluster.formed().await;
     lineside_tests::eventually("the sum", async || {
-        let answer = lineside_tests::add_by_http(&mut http, addends, &[]).await;
+        let answer = add_by_http(&mut http, addends, &[]).await;
         addends.read(&answer.map_err(|error| error.to_string())?).map(|added| assert!(added.is_correct))
     })
     .await;

@@ -202,11 +202,15 @@ impl<'a, T: Transport> Race<'a, T> {
                             LinkWatch::new(link, self.demand.as_deref().copied().map(Transfer::new))
                         });
                     let transfer = link.as_ref().and_then(|link| link.transfer.clone());
-                    let future = if context.is_line() {
+                    let mut future = if context.is_line() {
                         self.send(to, context, transfer, LineParams::new(&call.params))
                     } else {
                         self.send(to, context, transfer, ClientParams::new(&call.params, client))
                     };
+                    if self.history.saw_crash() {
+                        let pool = self.pool;
+                        future = Box::pin(async move { pool.unless_dead(to, future).await? });
+                    }
                     (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
                 }
             };

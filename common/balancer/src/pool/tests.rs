@@ -38,6 +38,8 @@ enum Manner {
     Breaks(Duration),
     /// Its process ends after this time.
     Dies(Duration),
+    /// Its process has ended, which its connection shows only once it is used.
+    Dead,
     /// Cannot be reached.
     Away,
     /// Says that it has no state of the call's session.
@@ -128,6 +130,10 @@ impl Transport for Arc<Network> {
                 sleep(time).await;
                 Err(CallFailure::Lost { node, sent: true, died: true, reason: "nobody listens".to_owned() })
             }
+            Manner::Dead => {
+                sleep(Duration::from_millis(4)).await;
+                Err(CallFailure::Lost { node, sent: true, died: true, reason: "nobody listens".to_owned() })
+            }
             Manner::Away => {
                 let address = to.address;
                 let error = DialError::Unreachable { address, reason: "no route".to_owned() };
@@ -166,6 +172,12 @@ impl Transport for Arc<Network> {
             Manner::Deaf => Some(Signs { packets: self.packets.fetch_add(1, Relaxed), acknowledged: 7 }),
             _ => both(self.packets.fetch_add(1, Relaxed)),
         }
+    }
+
+    async fn is_port_closed(&self, to: Destination) -> bool {
+        let is_closed = matches!(self.manner(to.node), Manner::Dead);
+        sleep(Duration::from_millis(if is_closed { 1 } else { 20 })).await;
+        is_closed
     }
 
     fn quiet_max(&self) -> Duration {

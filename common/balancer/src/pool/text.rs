@@ -228,7 +228,14 @@ impl Pool<Mesh> {
             payload,
         };
         let mut items = self.transport.call_streaming(to, outbound).boxed();
-        let first = match timeout_at(deadline + DEADLINE_GRACE, items.next()).await {
+        let first = async {
+            if history.saw_crash() {
+                self.unless_dead(to, items.next()).await.unwrap_or_else(|failure| Some(Err(failure)))
+            } else {
+                items.next().await
+            }
+        };
+        let first = match timeout_at(deadline + DEADLINE_GRACE, first).await {
             Ok(first) => decode_item(first, to.node),
             Err(_) => {
                 // Not a failure of the peer: prefill can take long, and a node at capacity queues generations.

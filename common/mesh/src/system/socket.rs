@@ -65,10 +65,14 @@ impl Socket {
 
 /// Sends a probe from `local` to `address`, and returns whether it is refused in time.
 pub(crate) async fn is_refused(local: SocketAddr, address: SocketAddr) -> io::Result<bool> {
-    let socket = tokio::net::UdpSocket::bind(local).await?;
+    let socket = UdpSocket::bind(local)?;
+    socket.set_nonblocking(true)?;
     // The kernel reports ICMP errors only on a connected socket.
-    socket.connect(address).await?;
-    let error = match socket.send(PROBE).await {
+    socket.connect(address)?;
+    // tokio's `send` would first wait for the reactor, and let the caller's next packet overtake the probe.
+    let sent = socket.send(PROBE);
+    let socket = tokio::net::UdpSocket::from_std(socket)?;
+    let error = match sent {
         Ok(_) => match timeout(PROBE_TIMEOUT, socket.recv(&mut [0; 64])).await {
             Ok(received) => received.err(),
             // On a busy machine the timer can fire before the runtime has seen a refusal that came in time.

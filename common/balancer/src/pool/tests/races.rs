@@ -241,6 +241,20 @@ async fn what_a_dead_process_ran_is_repeated_also_without_room() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_that_were_dead_before_a_call_are_not_its_fault() {
+    let fixture = Fixture::with([("press", Manner::Dead), ("weld", Manner::Dead), ("saw", QUICK)]);
+    let started = Instant::now();
+    let reply = fixture.send().await.unwrap();
+    assert_eq!((reply.report.node, reply.report.attempts), (id("saw"), 3));
+    assert!(started.elapsed() < millis(20), "the probe of a live node must not delay its call");
+
+    let dies = Manner::Dies(millis(2));
+    let fixture = Fixture::with([("press", dies), ("weld", dies), ("saw", QUICK)]);
+    let error = fixture.send().await.unwrap_err();
+    assert!(matches!(&error, CallError::Refused { fault, attempts: 2, .. } if !fault.retryable), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_model_that_fails_on_one_node_alone_is_that_nodes_fault() {
     let fixture = Fixture::with([("press", Manner::ModelFails(millis(2))), ("weld", QUICK)]);
     let reply = fixture.send().await.unwrap();
