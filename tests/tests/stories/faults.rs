@@ -97,7 +97,9 @@ async fn a_node_that_hangs_and_keeps_saying_that_it_lives_is_left_alone_soon_and
 #[tokio::test]
 #[ignore = "needs the machine alone"]
 async fn three_gateways_share_four_nodes_by_their_speed() {
-    const CALLS_OF_A_GATEWAY: usize = 4;
+    /// The slowest node gets calls only while the wait elsewhere exceeds its own run time. At half as many calls the two
+    /// are about equal, and it may rightly stay idle.
+    const CALLS_OF_A_GATEWAY: usize = 8;
     /// Speeds, as calls in the time in which the slowest node makes one.
     const SPEEDS: [(&str, &str, u32); 4] = [
         ("press", "slow-add", 4),
