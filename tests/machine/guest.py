@@ -70,10 +70,19 @@ class Guest(Process):
     """
 
     def __init__(
-        self, home: Path, name: str, address: str, switch: str, *, memory_mb: int = 1024, disks: Sequence[str] = ()
+        self,
+        home: Path,
+        name: str,
+        address: str,
+        switch: str,
+        *,
+        cores: int = 1,
+        memory_mb: int = 1024,
+        disks: Sequence[str] = (),
     ) -> None:
         super().__init__(home / f"guest-{name}/console.log")
         self.home, self.name, self.address, self.memory_mb = self.log_file.parent, name, address, memory_mb
+        self.cores = cores
         self.host = f"{address.rpartition('.')[0]}.254"
         self.image, self.tap = Path(os.environ["IMAGE"]), f"{switch}-{name}"
         self.disks = [self.home / f"{disk}.disk" for disk in ["root", *disks]]
@@ -92,7 +101,7 @@ class Guest(Process):
         options = f"root=/dev/vda console=ttyS0 quiet net.ifnames=0 mitigations=off fsck.repair=yes systemd.hostname={self.name}"
         return [
             "qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "file:/dev/stdout",
-            "-accel", "tcg", "-cpu", "Westmere", "-m", str(self.memory_mb),
+            "-accel", "tcg", "-cpu", "Westmere", "-smp", str(self.cores), "-m", str(self.memory_mb),
             "-kernel", self.image / "kernel", "-initrd", self.image / "initrd", "-append", options, *drives,
             "-netdev", f"tap,id=lan,ifname={self.tap},script=no,downscript=no",
             "-device", f"virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:{int(self.address.rpartition('.')[2]):02x}",

@@ -46,7 +46,8 @@ def identities(machine):
 
 @pytest.mark.parametrize("package", [PACKAGE, RELEASED_PACKAGE], ids=["current", "upgraded"])
 def test_the_line_survives_a_pulled_plug_and_a_reboot(package, network, tmp_path):
-    with Guest(tmp_path, "press", f"10.0.0.{ADDRESSES['press']}", network.switch) as press, camera(network.switch):
+    # On a slow host, the station and keepalived saturate one emulated core, which starves a backup at the lowest priority.
+    with Guest(tmp_path, "press", f"10.0.0.{ADDRESSES['press']}", network.switch, cores=2) as press, camera(network.switch):
         machines = {"press": press} | {name: network.machine(name, ADDRESSES[name]) for name in ["weld", "hq"]}
         press.run(f"ufw --force enable\n{UFW_RULES}")
         press.write("/etc/systemd/system/lineside.service.d/patient.conf", PATIENT)
