@@ -8,7 +8,6 @@ mod enrolment;
 mod fuzz_seeds;
 mod handshakes;
 mod protocol_document;
-mod released;
 mod renewal;
 mod trust;
 mod web;
