@@ -28,7 +28,7 @@ stress *args="": build
 build:
     cargo test --workspace --no-run --quiet
 
-# Builds a release from its commit, for the upgrade tests: e.g. `just build-release 0fd72e1`.
+# Builds a release from its commit, for the upgrade tests: e.g. `just build-release 54defd9`.
 [group("build")]
 build-release commit:
     tests/released/binary --build {{commit}}
@@ -240,13 +240,11 @@ fuzz seconds="60": fuzz-lock
 fuzz-lock:
     cp Cargo.lock tests/fuzz/Cargo.lock
 
-# What worked with each release must still work: names, answers and data directories.
+# What each release stored still opens, and the names and a rolling upgrade of 0.7.0 still work.
 [group("release")]
 released *args="": build
     tests/released/run {{args}}
-    tests/released/run --binaries
     tests/scripts/ignored 'needs released binaries'
-    tests/scripts/ignored 'a long run with released binaries'
 
 # Installs, uses, upgrades and removes the packages, on machines in namespaces with a systemd of their own. Needs root.
 [group("release")]

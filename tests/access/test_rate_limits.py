@@ -3,14 +3,13 @@
 import contextlib
 import json
 import re
-import subprocess
 import threading
 import time
 from collections import Counter
 from urllib.parse import quote
 
 import pytest
-from harness import BINARY, ROOT, Cluster, Member
+from harness import ROOT, Cluster, Member
 from harness.prometheus import Prometheus
 from users import User, socket_call
 
@@ -18,15 +17,11 @@ INFER = ("POST", "/v2/models/add/generate", {"a": [1], "b": [2]})
 FAST, SLOW = '"client";q=10;w=1', '"client";q=1;w=2'
 
 
-def release():
-    return subprocess.check_output([ROOT / "tests/released/binary", "f80b31d"], text=True).strip()
-
-
 @contextlib.contextmanager
-def two_gateways(home, second=BINARY):
+def two_gateways(home):
     with Cluster(home, ["add"]) as cluster:
         press = cluster.add("press", settings={"LINESIDE__MEMBER__LABELS": "line=4"})
-        gate = cluster.processes["gate"] = Member(home, "gate", role="gateway", binary=second)
+        gate = cluster.processes["gate"] = Member(home, "gate", role="gateway")
         gate.join_token = press.command("token", "create", "--role", "gateway")["token"]
         gate.start().wait_for_models(["add"])
         yield cluster, press, gate
@@ -230,38 +225,19 @@ def test_set_and_unset_are_pushes_with_checks_history_and_undo(tmp_path):
 
 
 @pytest.mark.full
-def test_an_earlier_gateway_never_reads_a_key_as_unlimited_and_an_earlier_ca_host_blocks_updates(tmp_path):
-    with two_gateways(tmp_path, release()) as (cluster, press, gate):
-        _, (_, old) = create(cluster, "half", "--rate", "0.5")
-        assert policy(old) == '"client";q=1;w=1'
-        key, (_, old) = create(cluster, "shop", "--rate", "2")
-        # The earlier gateway's page still gets the load of the newer one.
-        with create(cluster, "viewer", "--role", "viewer")[1][1].socket() as socket:
-            socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "gateway.watch"}))
-            gate.wait_until(lambda: len(next_section(socket, "path")["gateways"]) == 2)
-        with old.socket() as socket:
-            done = press.run("keys", "update", "shop", "--rate", "30/min")
-            assert done.returncode == 0 and 'the gateway "gate" runs an earlier release' in done.stderr
-            gate.wait_until(lambda: policy(old) == '"client";q=1;w=1')
-            assert limited_calls(socket, 50) > 0
-        assert "gate runs an earlier release" in press.run("config", "unset", "gateway.burst").stderr
-
+def test_a_second_ca_host_updates_a_limit_while_the_first_is_down(tmp_path):
+    with two_gateways(tmp_path) as (cluster, press, gate):
+        _, (_, user) = create(cluster, "shop", "--rate", "2")
+        press.command("keys", "update", "shop", "--rate", "30/min")
         press.command("certs", "add-host", "gate")
         press.wait_until(lambda: all(row["member"]["authority"] for row in cluster.members()))
-        _, (operator, _) = create(cluster, "anna", "--role", "operator", "--expires", "never")
-        assert 'the CA host "gate" runs 0.6.0' in press.run("keys", "update", "shop", "--rate", "5").stderr
-        assert 'the CA host "gate" runs 0.6.0' in operator.error("keys.update", id=key, rate=5)
-        # Its own list lacks the revisions, and must not set the limit back.
+        # A change at the new CA host must not set the limit back.
         gate.command("keys", "create", "--name", "other")
         press.wait_until(lambda: "other" in press.run("keys", "list").stdout)
-        assert policy(User(press, old.key)) == SLOW and "30/min" in press.run("keys", "list").stdout
+        assert policy(user) == policy(user.at(press)) == SLOW
 
-        gate.stop()
-        gate.binary = BINARY
-        gate.start()
-        cluster.wait_until(lambda: policy(old) == SLOW)
         press.kill()
         gate.command("keys", "update", "shop", "--rate", "10")
-        assert policy(old) == FAST
+        assert policy(user) == FAST
         press.start()
-        press.wait_until(lambda: policy(old.at(press)) == FAST)
+        press.wait_until(lambda: policy(user.at(press)) == FAST)

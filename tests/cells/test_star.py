@@ -3,7 +3,6 @@
 import collections
 import contextlib
 import shutil
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -236,15 +235,3 @@ def test_a_cloned_cell_is_reported(plant):
     clone.start()
     plant.wait_until(lambda: any(row.get("double") for row in hub.rows().values()))
     assert hub.run("status").returncode == 3
-
-
-@pytest.mark.full
-def test_members_of_the_last_release_work_beside_a_star_and_one_behind_nat_is_named(plant, tmp_path):
-    released = subprocess.check_output([ROOT / "tests/released/binary", "f80b31d"], text=True).strip()
-    hub = plant.add("hub", "gateway", plant.machine())
-    old = plant.add("old", "up", plant.machine(), "--models", copy_models(tmp_path / "models", ["add"]), binary=released)
-    plant.wait_until(lambda: hub.infer().status == old.infer().status == 200)
-    plant.add("hidden", "node", plant.cell(), binary=released)
-    plant.wait_until(lambda: hub.paths() == {"old": "direct", "hidden": "none"})
-    plant.wait_until(lambda: "hidden cannot be reached" in hub.run("status").stdout)
-    assert hub.infer().status == 200

@@ -15,8 +15,8 @@ SCRATCH = f"{SAMPLES}/images/scratch-00.png"
 IMAGE_FILE = next(PACKAGES.glob("*.image.tar"))
 VERSION = IMAGE_FILE.name.removeprefix("lineside-").rpartition("-")[0]
 IMAGE = f"localhost/lineside:{VERSION}"
-# The packages of 0.4.0's binary.
-RELEASED = "0.4.0-released"
+# The packages of 0.7.0's binary.
+RELEASED = "0.7.0-released"
 COMMAND_TIMEOUT_S = 300
 
 

@@ -1,9 +1,5 @@
-import subprocess
-from pathlib import Path
-
 import pytest
 from cables import cabled_site
-from harness import ROOT
 
 
 @pytest.fixture
@@ -17,8 +13,3 @@ def detecting_site(tmp_path):
     """Its members have the product's timeouts."""
     with cabled_site(tmp_path, detecting=True) as site:
         yield site
-
-
-@pytest.fixture(scope="session")
-def released():
-    return Path(subprocess.check_output([ROOT / "tests/released/binary", "2bf49e9"], text=True).strip())

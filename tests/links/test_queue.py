@@ -52,28 +52,17 @@ def test_a_busy_link_keeps_its_order_across_shards_rejects_unsent_and_shows_it(s
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("is_node_released", [False, True])
-def test_nothing_is_sent_again_for_waiting_on_a_link(detecting_site, released, is_node_released):
+def test_nothing_is_sent_again_for_waiting_on_a_link(detecting_site):
     site = detecting_site
     press = site.add("press", "gateway", 1000, "gateway.shards = 4")
     for name in "weld", "paint":
-        site.add(name, "node", MBIT, binary=released if is_node_released else None)
+        site.add(name, "node", MBIT)
     for small, large in (upload(8), MEGABYTE), (download(8), download(1_000_000)):
         # These make the models' usual latency short.
         assert all(site.send(press.http, small).status == 200 for _ in range(100))
         results = site.burst(press, large, 20)
         assert Counter((result.status, result.explained["attempts"]) for result in results) == {(200, 1): 20}
     assert press.metric("lineside_stalls") == press.metric("lineside_ejections") == 0
-
-
-@pytest.mark.full
-def test_a_released_gateway_calls_a_node_and_pushes_to_it(detecting_site, released):
-    site, echo = detecting_site, upload(1_000_000, "same")
-    press = site.add("press", "gateway", 1000, binary=released)
-    site.add("weld", "node", 100)
-    assert all(result.response.body.endswith(echo.body[-1_000_000:]) for result in site.burst(press, echo, 8))
-    press.command("models", "push", site.heavy_model("heavy", 8_000_000))
-    press.wait_for_models(["heavy"])
 
 
 @pytest.mark.full

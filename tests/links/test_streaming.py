@@ -61,14 +61,9 @@ def forwarded_until(site, gateway, node, point, what=ECHO):
     return site.wait_until(attempt)
 
 
-@pytest.fixture(params=[False, pytest.param(True, marks=pytest.mark.full)], ids=["current", "released"])
-def node_binary(request):
-    return request.getfixturevalue("released") if request.param else None
-
-
-def test_a_client_that_stops_runs_no_model_and_counts_against_no_node(site, node_binary):
+def test_a_client_that_stops_runs_no_model_and_counts_against_no_node(site):
     press = site.add("press", "gateway", 1000)
-    site.add("weld", "node", 1000, binary=node_binary)
+    site.add("weld", "node", 1000)
     site.wait_until(lambda: Upload(site, press).finish()["streamed_bytes"])
     before = runs(press), press.metric("lineside_tries_total")
     for point in POINTS.values():
@@ -84,11 +79,11 @@ def test_a_client_that_stops_runs_no_model_and_counts_against_no_node(site, node
 @pytest.mark.full
 @pytest.mark.parametrize("point", POINTS)
 @pytest.mark.parametrize("fault", ["kill", "unplug"])
-def test_a_request_fails_over_if_its_node_is_lost_during_the_upload(detecting_site, node_binary, fault, point):
+def test_a_request_fails_over_if_its_node_is_lost_during_the_upload(detecting_site, fault, point):
     site, pinned = detecting_site, ECHO.with_header("X-Lineside-Affinity", "line-1")
     press = site.add("press", "gateway", 1000, 'gateway.slow_start = "0s"')
     for name in NODES:
-        site.add(name, "node", 1000, binary=node_binary)
+        site.add(name, "node", 1000)
     names = {row["node"]: row["name"] for row in press.rpc("cluster.members")["members"]}
     site.wait_until(lambda: len({result.explained["node"] for result in site.burst(press, ECHO, 4)}) == 2)
     first = names[Upload(site, press, pinned).finish()["node"]]
@@ -106,10 +101,10 @@ def test_a_request_fails_over_if_its_node_is_lost_during_the_upload(detecting_si
 
 
 @pytest.mark.full
-def test_a_slow_client_is_sent_whole_in_one_attempt_and_leaves_the_rate_alone(detecting_site, node_binary):
+def test_a_slow_client_is_sent_whole_in_one_attempt_and_leaves_the_rate_alone(detecting_site):
     site = detecting_site
     press = site.add("press", "gateway", 1000)
-    site.add("weld", "node", 50, binary=node_binary)
+    site.add("weld", "node", 50)
     site.burst(press, ECHO, 4)
     rate = press.metric("lineside_link_bytes_per_second")
     for name, mbit, is_streamed in ("laptop", 5, True), ("hq", 1, False):
@@ -120,10 +115,10 @@ def test_a_slow_client_is_sent_whole_in_one_attempt_and_leaves_the_rate_alone(de
 
 
 @pytest.mark.full
-def test_the_rest_of_a_request_outwaits_the_stall_timeout_of_its_frame(detecting_site, node_binary):
+def test_the_rest_of_a_request_outwaits_the_stall_timeout_of_its_frame(detecting_site):
     site = detecting_site
     press = site.add("press", "gateway", 1000, 'gateway.deadline = "60s"')
-    site.add("weld", "node", 2, binary=node_binary)
+    site.add("weld", "node", 2)
     site.burst(press, upload(500_000))
     started = forwarded_until(site, press, "weld", 100_000)
     # Of its own size, because it would overtake a larger one.

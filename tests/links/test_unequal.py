@@ -1,13 +1,12 @@
 """Nodes and links of unequal speed. They differ by so much that a busy machine does not change their order."""
 
 import re
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from math import inf
 
 import pytest
 from cables import download, upload
-from harness import ROOT, TIMEOUT_S
+from harness import TIMEOUT_S
 from unequal import UnequalCluster, write_model
 
 FAST, SLOW = 1, 100
@@ -70,15 +69,6 @@ def test_a_second_node_loads_the_model_once_requests_queue_at_the_first(cluster)
     assert cluster.count("press", 5) == 5 and cluster.state("weld") == "UNAVAILABLE"
     with ThreadPoolExecutor(3) as clients:
         cluster.wait_until(lambda: weld.address["node"] in list(clients.map(lambda _: cluster.flight()["node"], range(3))))
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("old", ["server", "box"])
-def test_a_node_of_the_last_release_is_measured_by_requests(cluster, old):
-    released = subprocess.check_output([ROOT / "tests/released/binary", "f80b31d"], text=True).strip()
-    for name, products, sessions in ("server", FAST, 1), ("box", SLOW, 4):
-        cluster.add(name, products, sessions, binary=released if name == old else None)
-    cluster.wait_until(lambda: cluster.count("server", 20) == 20 and is_far_sooner(times_of(cluster)))
 
 
 @pytest.mark.full

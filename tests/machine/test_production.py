@@ -67,6 +67,8 @@ def test_the_line_survives_a_pulled_plug_and_a_reboot(package, network, tmp_path
         assert identities(press) == before
         # Without the rule for VRRP, `press` would not hear the holder.
         assert sum("10.0.0.100" in machines[name].run("hostname -I") for name in MEMBERS) == 1
-        running = press.run("/proc/$(systemctl show --property=MainPID --value lineside)/exe --version")
-        assert running.split()[1] == PACKAGE.name.split("_")[1]
+        running = "/proc/$(systemctl show --property=MainPID --value lineside)/exe"
+        assert press.run(f"{running} --version").split()[1] == PACKAGE.name.split("_")[1]
+        # Until the next release, both binaries report the same version.
+        assert "(deleted)" not in press.run(f"readlink {running}")
         assert press.run("systemctl show --property=NRestarts --value lineside") == "0\n"

@@ -147,14 +147,14 @@ class CabledSite(ProcessGroup[Process]):
         self.lan.add(name)
         self.lan.limit(name, mbit)
 
-    def add(self, name: str, role: str, mbit: int, settings: str = "", binary: Path | None = None) -> CabledMember:
+    def add(self, name: str, role: str, mbit: int, settings: str = "") -> CabledMember:
         """Starts a member with a settings file, and waits until every gateway can call every node."""
         self.machine(name, mbit)
         (file := self.home / f"{name}.toml").write_text(settings)
         flags: list[str | Path] = ["--name", name, "--no-mdns", "--listen", f"{ADDRESSES[name]}:7443", "--config", file]
         flags += [] if role == "node" else ["--http", f"{ADDRESSES[name]}:8080"]
         flags += [] if role == "gateway" else ["--models", write_models(self.home / f"{name}-models")]
-        member = CabledMember(self.home, name, role=role, flags=flags, binary=binary or self.binary, detecting=self.detecting)
+        member = CabledMember(self.home, name, role=role, flags=flags, binary=self.binary, detecting=self.detecting)
         member.lan = self.lan
         if self.members:
             joins_as = "gateway" if role == "gateway" else "node"

@@ -103,7 +103,7 @@ class Plant(ProcessGroup[PlacedMember]):
         # Linux drops the masqueraded flows of an interface that goes down.
         router.ip("link set eth0 down", "link set eth0 up")
 
-    def member(self, name: str, role: str, machine: Namespaces, *flags: str | Path, binary: Path | None = None) -> PlacedMember:
+    def member(self, name: str, role: str, machine: Namespaces, *flags: str | Path) -> PlacedMember:
         """Returns a member that is not started yet."""
         member = PlacedMember(
             self.home,
@@ -111,7 +111,7 @@ class Plant(ProcessGroup[PlacedMember]):
             role=role,
             flags=["--name", name, "--no-mdns", *flags],
             settings={"LINESIDE__JOBS__DISK_FREE_PERCENT": "0"},
-            binary=binary or self.binary,
+            binary=self.binary,
             detecting=self.detecting,
         )
         member.machine = machine
@@ -121,8 +121,8 @@ class Plant(ProcessGroup[PlacedMember]):
         self.cleanup.callback(member.kill)
         return member
 
-    def add(self, name: str, role: str, machine: Namespaces, *flags: str | Path, binary: Path | None = None) -> PlacedMember:
-        return self.member(name, role, machine, *flags, binary=binary).start()
+    def add(self, name: str, role: str, machine: Namespaces, *flags: str | Path) -> PlacedMember:
+        return self.member(name, role, machine, *flags).start()
 
 
 @contextlib.contextmanager

@@ -35,12 +35,12 @@ class UnequalCluster(ProcessGroup[Member]):
         self.gateway = Member(home, "gate", role="gateway", binary=binary, settings={"LINESIDE__GATEWAY__SLOW_START": "0s"})
         super().__init__({"gate": self.gateway.start()})
 
-    def add(self, name: str, products: int, sessions: int, *, binary: Path | None = None, on_demand: bool = False) -> Member:
+    def add(self, name: str, products: int, sessions: int, *, on_demand: bool = False) -> Member:
         """Starts a member with its own HTTP port, and waits until the gateway knows its model."""
         node = {"SHARE": "false", "SESSIONS": str(sessions), "ON_DEMAND": str(on_demand).lower()}
         settings = {f"LINESIDE__NODE__{key}": value for key, value in node.items()}
         models = write_model(self.home / f"{name}-models", products)
-        member = Member(self.home, name, models=models, settings=settings, binary=binary or self.binary)
+        member = Member(self.home, name, models=models, settings=settings, binary=self.binary)
         member.join_token = self.gateway.command("token", "create")["token"]
         self.processes[name] = member.start()
         self.wait_until(lambda: self.state(name) == ("UNAVAILABLE" if on_demand else "READY"))

@@ -1,4 +1,4 @@
-"""A plant moves from 0.4.0 or 0.5.0 to this release while it runs, and loses nothing that it has stored."""
+"""A plant moves from 0.7.0 to this build while it runs, and loses nothing that it has stored."""
 
 import contextlib
 import json
@@ -87,9 +87,8 @@ def plant(tmp_path):
         yield cleanup.enter_context(Plant(tmp_path, camera))
 
 
-@pytest.mark.parametrize("commit", ["0fd72e1", "2bf49e9", "f80b31d"])
-def test_an_upgrade_under_load_then_a_standby_and_a_backup(plant, tmp_path, commit):
-    plant.start(subprocess.check_output([ROOT / "tests/released/binary", commit], text=True).strip())
+def test_an_upgrade_under_load_then_a_standby_and_a_backup(plant, tmp_path):
+    plant.start(subprocess.check_output([ROOT / "tests/released/binary", "54defd9"], text=True).strip())
     press = plant["press"]
     good = folder(tmp_path / "good", range(GOOD_IMAGES))
     press.command("models", "teach", "plates", "--good", good, *SMALL, timeout=TIMEOUT_S)

@@ -44,7 +44,7 @@ pub use mdns::MdnsRecord;
 pub use member::{CommandOutput, Member};
 pub use outsider::Outsider;
 pub use plan::Plan;
-pub use released::Release;
+pub use released::released_binary;
 pub use slot::Slot;
 pub use test_cluster::TestCluster;
 pub use timeouts::{patient_environment, within};

@@ -1,11 +1,9 @@
 """Settings that are rejected, and changes that a standby misses."""
 
 import shutil
-import subprocess
 
 import pytest
 from cameras import PASSWORD, USER
-from harness import ROOT
 from pair import NAME
 
 pytestmark = pytest.mark.full
@@ -51,14 +49,6 @@ def test_what_cannot_fail_over_or_lacks_something_is_rejected_by_name(pair):
     pair.wait_until(lambda: pair.alive("press") == 2)
     pair.push("press", with_login)
     pair.settle()
-
-
-def test_a_standby_is_rejected_while_a_member_runs_an_earlier_release(pair):
-    pair.add_web_camera()
-    released = subprocess.check_output([ROOT / "tests/released/binary", "0fd72e1"], text=True).strip()
-    pair.join("paint", binary=released)
-    pair.wait_until(lambda: pair.alive("press") == 3)
-    assert_rejected(pair, pair.table(), "paint", "earlier release, which cannot take `standby`")
 
 
 @pytest.mark.parametrize("change", ["settings", "model"])

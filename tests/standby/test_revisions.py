@@ -137,7 +137,7 @@ def test_a_recipe_without_its_model_stops_only_its_own_product(pair):
 
 @pytest.mark.parametrize("family", ["modbus", "keepalived"])
 def test_a_pair_of_the_last_release_upgrades_under_load(tmp_path, family):
-    released = subprocess.check_output([ROOT / "tests/released/binary", "2bf49e9"], text=True).strip()
+    released = subprocess.check_output([ROOT / "tests/released/binary", "54defd9"], text=True).strip()
     with contextlib.ExitStack() as cleanup:
         pair = Pair(tmp_path, cleanup, binary=released)
         pair.start_line(family)

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cables import TENSOR_BYTES, upload, write_models
-from harness import ROOT, TIMEOUT_S, request
+from harness import ROOT, TIMEOUT_S, request, run
 from harness.lan import ADDRESSES
 from line import PROGRAM, serves
 from pair import Pair
@@ -81,9 +81,8 @@ class Clients:
             client.result()
 
 
-@pytest.mark.parametrize(("commit", "version"), [("2bf49e9", "0.5.0"), ("f80b31d", "0.6.0")])
-def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path, commit, version):
-    released = subprocess.check_output([ROOT / "tests/released/binary", commit], text=True).strip()
+def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path):
+    released = subprocess.check_output([ROOT / "tests/released/binary", "54defd9"], text=True).strip()
     with contextlib.ExitStack() as cleanup:
         pair = Pair(tmp_path, cleanup, binary=released)
         with one_core():
@@ -114,7 +113,7 @@ def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path, commit
 
         versions = lambda: [row["member"]["software"] for row in pair.press.rpc("cluster.members")["members"]]
         settle()
-        assert versions() == [version] * len(ORDER)
+        assert versions() == ["0.7.0"] * len(ORDER)
         with contextlib.closing(Clients(pair, key)) as clients:
             clients.wait_for_more()
             for name in ORDER:
@@ -126,5 +125,5 @@ def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path, commit
                 pair.convey(10)
         pair.check()
         assert any(one.part.is_bad for one in pair.conveyor.outcomes)
-        assert version not in versions()
+        assert versions() == [run("--version", binary=PROGRAM).stdout.split()[1]] * len(ORDER)
         print(f"{clients.served.total()} requests, {len(pair.conveyor.outcomes)} parts")

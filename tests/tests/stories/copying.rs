@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use lineside_tests::{Plan, Release, TestCluster, eventually};
+use lineside_tests::{Plan, TestCluster, eventually, released_binary};
 use serde_json::Value;
 
 /// A node that shares its models, with a repository of its own in which there is nothing yet.
@@ -184,10 +184,10 @@ async fn a_language_model_of_llama_cpp_is_pushed_to_one_machine_and_writes_on_al
 
 #[tokio::test]
 #[ignore = "needs released binaries"]
-async fn a_member_of_an_earlier_release_goes_on_among_those_that_copy() {
-    let release = &Release::First.binary();
+async fn a_released_member_that_does_not_share_goes_on_among_those_that_copy() {
+    let release = &released_binary();
     let mut cluster = TestCluster::empty(&["add"]).await;
-    cluster.start(Plan::up("press").with_binary(Some(release))).await;
+    cluster.start(Plan::up("press").set("node.share", false).with_binary(Some(release))).await;
     for name in ["weld", "paint"] {
         let plan = empty(&cluster, name);
         cluster.start(plan).await;

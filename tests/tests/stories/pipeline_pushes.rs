@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lineside_tests::{Plan, Release, TestCluster, eventually};
+use lineside_tests::{Plan, TestCluster, eventually, released_binary};
 use lineside_wire::{MemberRow, Role};
 
 use super::{
@@ -106,8 +106,8 @@ async fn pipeline_needs_the_right_to_its_models_and_takes_them_along() {
 
 #[tokio::test]
 #[ignore = "needs released binaries"]
-async fn released_member_does_not_fetch_a_pipeline_and_its_gateway_calls_it() {
-    let release = &Release::Second.binary();
+async fn released_member_fetches_a_pipeline_and_its_gateway_calls_it() {
+    let release = &released_binary();
     let mut cluster = TestCluster::empty(&[]).await;
     let plans = [empty(&cluster, "press").with_binary(Some(release)), empty(&cluster, "weld")];
     start_each(&mut cluster, plans).await;
@@ -117,13 +117,6 @@ async fn released_member_does_not_fetch_a_pipeline_and_its_gateway_calls_it() {
         run(&cluster, "weld", &["models", "push", &put(&cluster.path(file), bytes)]).await;
     }
     serves(&cluster, "press", "sum", &[1]).await;
+    serves(&cluster, "press", "total", &[1]).await;
     adds(&cluster, "press", "camera").await;
-    eventually("status names the member", async || {
-        let status = cluster.lineside("weld", &["status"]).await;
-        let is_warned = status.code == Some(0) && status.stdout.contains("total is not copied to press");
-        if is_warned { Ok(()) } else { Err(status.stdout) }
-    })
-    .await;
-    let copies = run(&cluster, "weld", &["models", "copies", "total"]).await;
-    assert!(copies.contains("weld") && !copies.contains("press"), "{copies}");
 }

@@ -3,7 +3,7 @@
 use std::{fs, net::TcpListener, path::Path};
 
 use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
-use lineside_tests::{CommandOutput, Plan, Release, TestCluster, eventually};
+use lineside_tests::{CommandOutput, Plan, TestCluster, eventually, released_binary};
 use lineside_wire::{MemberRow, Role, wall_clock};
 
 use super::draining::copy_private;
@@ -200,14 +200,12 @@ async fn revisions_reach_a_member_that_joins_after_a_rotation_of_the_ca() {
 
 #[tokio::test]
 #[ignore = "needs released binaries"]
-async fn a_member_of_an_earlier_release_that_missed_a_push_is_reported_and_catches_up_after_its_upgrade() {
-    let release = &Release::Second.binary();
+async fn a_released_member_catches_up_on_a_push_and_keeps_it_when_upgraded() {
+    let release = &released_binary();
     let mut cluster = TestCluster::founded(&["add"], Plan::up("office")).await;
     must_push(&cluster, KEYS_REQUIRED, &[]).await;
     cluster.start(Plan::node("press").with_binary(Some(release))).await;
-    cluster
-        .sees("office", "office", "reports press", |row| reports(row, "press lacks settings revision"))
-        .await;
+    until_kept(&cluster, "press", "required").await;
     cluster.member_mut("press").kill();
     cluster.restart_as("press", |plan| plan.with_binary(None)).await;
     until_kept(&cluster, "press", "required").await;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_tests::{Plan, Release, TestCluster, eventually};
+use lineside_tests::{Plan, TestCluster, eventually, released_binary};
 use lineside_wire::{MemberRow, Role};
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -334,7 +334,7 @@ async fn machine_that_joins_takes_part_in_the_canary_and_an_abort_starts_no_earl
 #[ignore = "needs released binaries"]
 async fn released_member_follows_pushes_rollbacks_and_removals_and_keeps_them_when_upgraded() {
     const ALL: [&str; 2] = ["press", "weld"];
-    let release = &Release::Second.binary();
+    let release = &released_binary();
     let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = empty(&cluster, "weld");
     start_each(&mut cluster, [Plan::up("press").set("node.share", true).with_binary(Some(release)), weld])

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lineside_tests::{Load, Plan, Release, TestCluster};
+use lineside_tests::{Load, Plan, TestCluster, released_binary};
 
 use super::draining::{TwoGateways, takes_its_part};
 
@@ -50,79 +50,23 @@ impl Upgrade {
     }
 }
 
-async fn upgrade_nodes_first(release: Release) {
-    let release = &release.binary();
+#[tokio::test]
+#[ignore = "needs released binaries"]
+async fn an_upgrade_that_begins_with_the_nodes_costs_no_request() {
+    let release = &released_binary();
     let mut upgrade = Upgrade::begin(release).await;
     upgrade.replace(&NODES, None).await;
     upgrade.replace(&GATEWAYS, None).await;
     upgrade.end().await;
 }
 
-async fn upgrade_gateways_first_and_roll_back(release: Release) {
-    let release = &release.binary();
+#[tokio::test]
+#[ignore = "needs released binaries"]
+async fn an_upgrade_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
+    let release = &released_binary();
     let mut upgrade = Upgrade::begin(release).await;
     upgrade.replace(&GATEWAYS, None).await;
     upgrade.replace(&NODES, None).await;
     upgrade.replace(&["weld", "gate"], Some(release)).await;
     upgrade.end().await;
-}
-
-#[tokio::test]
-#[ignore = "a long run with released binaries"]
-async fn an_upgrade_from_the_first_release_that_begins_with_the_nodes_costs_no_request() {
-    upgrade_nodes_first(Release::First).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released binaries"]
-async fn an_upgrade_from_the_first_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
-    upgrade_gateways_first_and_roll_back(Release::First).await;
-}
-
-#[tokio::test]
-#[ignore = "a long run with released binaries"]
-async fn an_upgrade_from_the_second_release_that_begins_with_the_nodes_costs_no_request() {
-    upgrade_nodes_first(Release::Second).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released binaries"]
-async fn an_upgrade_from_the_second_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
-    upgrade_gateways_first_and_roll_back(Release::Second).await;
-}
-
-#[tokio::test]
-#[ignore = "a long run with released binaries"]
-async fn an_upgrade_from_the_fourth_release_that_begins_with_the_nodes_costs_no_request() {
-    upgrade_nodes_first(Release::Fourth).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released binaries"]
-async fn an_upgrade_from_the_fourth_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
-    upgrade_gateways_first_and_roll_back(Release::Fourth).await;
-}
-
-#[tokio::test]
-#[ignore = "a long run with released binaries"]
-async fn an_upgrade_from_the_fifth_release_that_begins_with_the_nodes_costs_no_request() {
-    upgrade_nodes_first(Release::Fifth).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released binaries"]
-async fn an_upgrade_from_the_fifth_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
-    upgrade_gateways_first_and_roll_back(Release::Fifth).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released binaries"]
-async fn an_upgrade_from_the_latest_release_that_begins_with_the_nodes_costs_no_request() {
-    upgrade_nodes_first(Release::Latest).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released binaries"]
-async fn an_upgrade_from_the_latest_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
-    upgrade_gateways_first_and_roll_back(Release::Latest).await;
 }

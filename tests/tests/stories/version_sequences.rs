@@ -2,7 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "a failed test shows its seed and its steps")]
 
-use lineside_tests::{Release, TestCluster, eventually};
+use lineside_tests::{TestCluster, eventually, released_binary};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
@@ -80,14 +80,14 @@ impl Oracle {
 struct Plant {
     cluster: TestCluster,
     oracle: Oracle,
-    /// The members that run 0.6.0.
+    /// The members that run the release.
     released: Vec<&'static str>,
 }
 
 impl Plant {
     async fn start(released: &[&'static str]) -> Self {
         let mut cluster = TestCluster::empty(&[]).await;
-        let binary = |name| released.contains(&name).then(|| Release::Latest.binary());
+        let binary = |name| released.contains(&name).then(released_binary);
         let plans = MEMBERS.map(|name| empty(&cluster, name).with_binary(binary(name).as_deref()));
         start_each(&mut cluster, plans).await;
         // There is no version 0.
@@ -109,7 +109,7 @@ impl Plant {
             Step::Remove(version) => format!("models rm add --version {version}"),
             Step::Restart(name) | Step::Upgrade(name) => {
                 self.released.retain(|other| *other != name || matches!(step, Step::Restart(_)));
-                let binary = self.released.contains(&name).then(|| Release::Latest.binary());
+                let binary = self.released.contains(&name).then(released_binary);
                 self.cluster.member_mut(name).kill();
                 self.cluster.restart_as(name, |plan| plan.with_binary(binary.as_deref())).await;
                 return self.check(at).await;
@@ -141,10 +141,7 @@ impl Plant {
             eventually(&format!("the routes of {name} agree"), async || self.routes(name, &loaded).await)
                 .await;
         }
-        // A member of 0.6.0 forgets that a version has failed.
-        if self.released.len() < MEMBERS.len() {
-            eventually("the history agrees", async || self.history(at).await).await;
-        }
+        eventually("the history agrees", async || self.history(at).await).await;
     }
 
     async fn routes(&self, name: &str, loaded: &[u64]) -> Result<(), String> {
@@ -155,8 +152,7 @@ impl Plant {
             let response = http.post(&format!("/v2/models/add/{route}"), &[], body).await.unwrap();
             responses.push((response, "/model_version", loaded));
         }
-        // A gateway of 0.6.0 describes the canary.
-        let described = if self.released.contains(&name) { loaded } else { &loaded[..loaded.len().min(1)] };
+        let described = &loaded[..loaded.len().min(1)];
         for (route, field) in [("", "/outputs/0/name"), ("/config", "/output/0/name")] {
             responses.push((http.get(&format!("/v2/models/add{route}")).await.unwrap(), field, described));
         }
