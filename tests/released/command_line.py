@@ -1,24 +1,30 @@
 """Commands, their flags, and the keys of what they write with -o json."""
 
 import re
-from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
 
 from product import Product
 from report import Report, names
 
 # Values to try for a flag of which only the help is known.
-VALUES = ("1", "5", "127.0.0.1:1", "5s", "a=1", "node", "infer", "http", "x")
+VALUES = "1 5 12 224 127.0.0.1:1 5s a=1 0,0,64,64 x node infer http cpu fp32 failed nok csv operator on".split()
 
 
 def check_flags(report: Report, product: Product) -> None:
     if report.write:
         report.seen["flags"] = [" ".join(line) for line in lines_of(product, [])]
         return
-    lines: list[str] = report.released["flags"]
-    with ThreadPoolExecutor(4) as pool:
-        accepted = pool.map(lambda line: product.accepts(line.split()), lines)
-        for line, good in zip(lines, accepted, strict=True):
-            report.check(good, f"`lineside {line}` is no longer accepted")
+    commands: dict[tuple[str, ...], list[list[str]]] = {}
+    for words in map(str.split, report.released["flags"]):
+        command = tuple(takewhile(lambda word: not word.startswith("-"), words))
+        commands.setdefault(command, []).append(words[len(command) :])
+    for command, flags in commands.items():
+        # One process tries all long flags of a command. A short flag or a second value would repeat one of them.
+        long = list({flag[0]: flag for flag in flags if flag and flag[0].startswith("--")}.values())
+        accepted = [[], *long] if product.accepts([*command, *(word for flag in long for word in flag)]) else []
+        for flag in flags:
+            line = [*command, *flag]
+            report.check_name(flag in accepted or product.accepts(line), f"`lineside {' '.join(line)}` is no longer accepted")
 
 
 def lines_of(product: Product, command: list[str]) -> list[list[str]]:
@@ -92,5 +98,5 @@ def check_outputs(report: Report, product: Product) -> None:
         report.seen["cli"][name] = found
         if released := report.released.get("cli", {}).get(name):
             code, why = released["exit"], f"it ends with {outcome.code}: {outcome.errors}"
-            report.check(outcome.code == code, f"`lineside {name}` ends with {code}", why)
+            report.check_name(outcome.code == code, f"`lineside {name}` ends with {code}", why)
             report.kept(f"`lineside {name} -o json`", released["fields"], names(outcome.json()))

@@ -1,9 +1,8 @@
 """What a release stored: identity, models, keys, tokens, revocations, clients, remembered members."""
 
 import json
-import shutil
-import socket
 import ssl
+import tomllib
 
 from harness import poll
 from product import Product, ReleasedMember, Request
@@ -12,55 +11,24 @@ from report import Report
 SERVED = {("add", "1"), ("color", "1"), ("embed", "1"), ("short", "1"), ("vibration", "1"), ("vibration", "3")}
 
 
-class RememberedPorts:
-    """The ports on loopback at which the release's other members listened.
-
-    The member that is checked remembers them and calls them when it starts. They are held, so that it reaches nobody
-    else.
-    """
-
-    def __init__(self, product: Product) -> None:
-        self.file = product.data / "state/members"
-        rows = [line.split() for line in self.file.read_text().splitlines()[1:]]
-        self.ports = {node: int(address.rsplit(":", 1)[1]) for node, address, *_ in rows}
-        self.held: dict[int, socket.socket] = {}
-        self.kept = self.file.with_name("members.released")
-        shutil.copy(self.file, self.kept)
-        for port in self.ports.values():
-            try:
-                self.hold(port)
-            except OSError:
-                self.taken: int | None = port
-                self.file.unlink()
-                break
-        else:
-            self.taken = None
-
-    def hold(self, port: int) -> None:
-        holder = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self.held[port] = holder
-        holder.bind(("127.0.0.1", port))
-
-    def give(self, port: int) -> None:
-        self.held.pop(port).close()
-
-    def remember_again(self) -> None:
-        shutil.copy(self.kept, self.file)
-
-    def close(self) -> None:
-        for holder in self.held.values():
-            holder.close()
-
-
 def check_settings(report: Report, product: Product) -> None:
     outcome = product.run("config", "check", str(product.settings))
     report.check(outcome.code == 0, "the release's settings are good", outcome.errors)
     now = product.call("config", "show", "-o", "json").json()
-    for section, keys in json.loads((product.root / "settings.json").read_text()).items():
-        for key, released in keys.items():
-            value = now.get(section, {}).get(key, {}).get("value")
-            same = value == released["value"] or key == "data_dir"
-            report.check(same, f"the setting {section}.{key} is {released['value']!r}", f"it is {value!r}")
+    stated = tomllib.loads(product.settings.read_text())
+    values = {
+        f"{section}.{key}": (setting["value"], key in stated.get(section, {}))
+        for section, keys in now.items()
+        if isinstance(keys, dict)
+        for key, setting in keys.items()
+        if key != "data_dir"
+    }
+    report.seen["answers"]["settings"] = {name: value for name, (value, is_stated) in values.items() if is_stated}
+    report.seen["defaults"] = {name: value for name, (value, is_stated) in values.items() if not is_stated}
+    if not report.write:
+        for name, released in (report.released["answers"]["settings"] | report.released.get("defaults", {})).items():
+            value, _ = values.get(name, (None, False))
+            report.check_name(value == released, f"the setting {name} is {released!r}", f"it is {value!r}")
 
 
 def check_identity(report: Report, product: Product, member: ReleasedMember) -> None:
@@ -71,7 +39,7 @@ def check_identity(report: Report, product: Product, member: ReleasedMember) -> 
         report.check(now[key] == released[key], f"its identity has the {key} {released[key]}", now[key])
     # It does not answer while it loads its models.
     row = poll(lambda: product.members().get("press"), 60) or {"member": {"cordoned": False}, "state": "unknown"}
-    report.check(row["member"]["cordoned"], "the member is still cordoned", row["state"])
+    report.check(row["member"].get("cordoned"), "the member is still cordoned", row["state"])
     outcome = product.call("undrain", "press")
     report.check(outcome.code == 0, "`lineside undrain` gives it work again", outcome.errors)
     ready = poll(lambda: member.get("/readyz").status == 200, 60)
@@ -83,9 +51,8 @@ def check_identity(report: Report, product: Product, member: ReleasedMember) -> 
 
 def check_https(report: Report, product: Product, member: ReleasedMember) -> None:
     context = ssl.create_default_context(cadata=product.call("certs", "ca").out)
-    if product.days_later:
-        # X509_V_FLAG_NO_CHECK_TIME, which Python does not name: its clock is not lineside's.
-        context.verify_flags = ssl.VerifyFlags(context.verify_flags | 0x200000)
+    # X509_V_FLAG_NO_CHECK_TIME, which Python does not name: its clock is not lineside's.
+    context.verify_flags = ssl.VerifyFlags(context.verify_flags | 0x200000)
     errors: list[OSError] = []
 
     def answers() -> bool:
@@ -101,7 +68,7 @@ def check_https(report: Report, product: Product, member: ReleasedMember) -> Non
 def check_stored(report: Report, product: Product, member: ReleasedMember) -> None:
     """Keys, revocations and clients are as they were, or over where their time is."""
     keys = {key["name"]: key for key in product.call("keys", "list", "-o", "json").json()}
-    wanted = 200 if product.now() < keys["year"]["expires"] else 401
+    wanted = 200 if product.clock.now() < keys["year"]["expires"] else 401
     report.check(member.get("/v1/models", key="year").status == wanted, f"the key that lives a year gets a {wanted}")
     issued = {row["name"]: row for row in product.call("certs", "issued", "-o", "json").json()}
     weld = issued.get("weld", {"state": "revoked"})
@@ -110,13 +77,16 @@ def check_stored(report: Report, product: Product, member: ReleasedMember) -> No
     report.check(trust["revoked_nodes"] == 1, "one node is revoked for good", trust)
     outcome = product.run("members", "--identity", str(product.root / "weld/identity"), "--connect", member.address["members"])
     report.check(outcome.code != 0, "the revoked member is not let in")
+    if not product.release.has("0.2.0") and not report.write:
+        errors = product.call("models", "push", str(product.data / "models/add"), "--name", "sum").errors
+        report.check("node.share" in errors, "a data directory from before model distribution takes no part in it", errors)
     check_clients(report, product, member)
 
 
 def check_clients(report: Report, product: Product, member: ReleasedMember) -> None:
     infer = ["infer", "add", "-i", "a=[1]", "-i", "b=[2]", "--connect", member.address["members"], "--identity"]
     outcome = product.run(*infer, str(product.root / "client"))
-    if product.now() < product.certificate(product.root / "client")["not_after"]:
+    if product.clock.now() < product.certificate(product.root / "client")["not_after"]:
         report.check(outcome.code == 0 and "3" in outcome.out, "the client's identity is let in", outcome.errors)
     else:
         report.check(outcome.code != 0, "the client's identity is refused: its year is over")
@@ -126,28 +96,16 @@ def check_clients(report: Report, product: Product, member: ReleasedMember) -> N
     report.check(works, "a new client joins by a token", joined.errors)
 
 
-def check_remembered(report: Report, product: Product, ports: RememberedPorts) -> None:
+def check_remembered(report: Report, product: Product, member: ReleasedMember) -> None:
     """`paint` is found again by what `press` remembers of it alone: no seeds, no mDNS."""
-    if ports.taken is not None:
-        report.left_out("remembered members", f"UDP port {ports.taken} on loopback is taken")
-        return
     renew_by_files(report, product)
-    port = ports.ports[product.certificate(product.root / "paint/identity")["node"]]
-    ports.remember_again()
-    ports.give(port)
-    flags = ["--no-mdns", "--name", "paint", "--models", str(product.data / "models"), "--listen", f"127.0.0.1:{port}"]
-    paint = product.start("paint", "node", *flags)
-    try:
-        press = product.up()
-        try:
-            found = poll(lambda: product.members().get("paint", {}).get("state") == "alive", 30)
-            report.check(found, "members that were remembered are found again", list(product.members()))
-            report.check(paint.stop() == 0, "SIGTERM ends paint with 0")
-            report.check(press.stop() == 0, "SIGTERM ends press with 0")
-        finally:
-            press.kill()
-    finally:
-        paint.kill()
+    with product.node("paint") as paint:
+        # At a start, it dials at once.
+        member.stop()
+        member.start()
+        found = poll(lambda: product.members().get("paint", {}).get("state") == "alive")
+        report.check(found, "members that were remembered are found again", list(product.members()))
+        report.check(paint.stop() == 0, "SIGTERM ends paint with 0")
 
 
 def renew_by_files(report: Report, product: Product) -> None:

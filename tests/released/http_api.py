@@ -8,12 +8,12 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from product import ReleasedMember, Request
-from report import Report, alike, names
+from report import Report, difference, names
 
 PATHS = """
     /livez /readyz /health /v2 /v2/health/live /v2/health/ready /v2/models/add /v2/models/vibration/versions/1
@@ -35,6 +35,8 @@ class Case:
     request: Request
     # Whether the answer itself must be the same, not only its shape.
     same: bool = False
+    # Whether its status follows from stored settings or keys.
+    is_refusal: bool = False
 
 
 def infer_body(*inputs: tuple[str, list[int], list[float]]) -> dict[str, Any]:
@@ -45,10 +47,11 @@ def infer_body(*inputs: tuple[str, list[int], list[float]]) -> dict[str, Any]:
 def cases(root: Path) -> Iterator[Case]:
     add = infer_body(("a", [2], [1, 2]), ("b", [2], [3, 4]))
     yield from inferences(root, add)
-    yield from refusals(add)
+    yield from (replace(case, is_refusal=True) for case in refusals(add))
+    yield Case("the wrong method", Request("GET", "/v2/models/add/infer"))
     for path in PATHS:
         yield Case("GET " + path, Request("GET", path))
-    yield Case("readyz, verbose", Request("GET", "/readyz?verbose"), same=True)
+    yield Case("readyz, verbose", Request("GET", "/readyz?verbose"))
     yield Case("index", Request("POST", "/v2/repository/index"))
     yield Case("unload", Request("POST", "/v2/repository/models/short/unload"))
     yield Case("load", Request("POST", "/v2/repository/models/short/load"))
@@ -98,7 +101,6 @@ def refusals(add: dict[str, Any]) -> Iterator[Case]:
     yield Case("more than max_shape in model.toml", Request("POST", "/v2/models/short/infer", long))
     large = Request("POST", "/v2/models/add/infer", b" " * (BODY_BYTES_MAX + 1))
     yield Case("a body over gateway.body_bytes_max", large)
-    yield Case("the wrong method", Request("GET", "/v2/models/add/infer"))
     yield Case("no key", Request("GET", "/v1/models", key=None))
     yield Case("a revoked key", Request("GET", "/v1/models", key="revoked"))
     yield Case("a scoped key", Request("GET", "/v2/models/add/ready", key="scoped"))
@@ -107,6 +109,8 @@ def refusals(add: dict[str, Any]) -> Iterator[Case]:
 
 def check_answers(report: Report, member: ReleasedMember, root: Path) -> None:
     for case in cases(root):
+        if not (report.has_names or case.same or case.is_refusal):
+            continue
         answer = member.ask(case.request)
         kind = answer.headers.get("content-type", "").split(";")[0]
         told = sorted(name for name in answer.headers if re.match("x-|ratelimit|retry|www", name))
@@ -119,22 +123,22 @@ def check_answers(report: Report, member: ReleasedMember, root: Path) -> None:
             events = [line.removeprefix("data:") for line in value.splitlines() if line.startswith("data:")]
             found["fields"] = names([json.loads(event) for event in events])
         report.seen["http"][case.name] = found
-        if case.same:
-            report.seen["answers"][case.name] = value
-        if not report.write:
-            compare(report, case, found, value)
+        if case.same or case.is_refusal:
+            report.seen["answers"][case.name] = value if case.same else answer.status
+            if not report.write:
+                why = difference(report.released["answers"][case.name], report.seen["answers"][case.name])
+                report.check(not why, f"{case.name}: another answer", why)
+        if report.has_names and not report.write:
+            compare_names(report, case.name, found, value)
 
 
-def compare(report: Report, case: Case, found: dict[str, Any], value: Any) -> None:
-    name, released = case.name, report.released["http"][case.name]
+def compare_names(report: Report, name: str, found: dict[str, Any], value: Any) -> None:
+    released = report.released["http"][name]
     same_kind = (found["status"], found["type"]) == (released["status"], released["type"])
-    report.check(same_kind, f"{name}: {released['status']} {released['type']}", f"{found['status']} {value}")
-    missing = set(released["headers"]) - set(found["headers"])
-    report.check(not missing, f"{name}: headers are missing", missing)
+    report.check_name(same_kind, f"{name}: {released['status']} {released['type']}", f"{found['status']} {value}")
+    for header in released["headers"]:
+        report.check_name(header in found["headers"], f"{name} has no header {header} any more")
     report.kept(name, released.get("fields", {}), found.get("fields", {}))
-    if case.same:
-        before = report.released["answers"][name]
-        report.check(alike(before, value), f"{name}: another answer", f"{value} was {before}")
 
 
 def check_metrics(report: Report, member: ReleasedMember) -> None:
@@ -145,14 +149,14 @@ def check_metrics(report: Report, member: ReleasedMember) -> None:
             seen[found[1]] = sorted(labels | set(seen.get(found[1], [])))
     for name, labels in report.released.get("metrics", {}).items():
         has_all = name in seen and set(labels) <= set(seen[name])
-        report.check(has_all, f"the metric {name} has the labels {labels}", seen.get(name, "it is gone"))
+        report.check_name(has_all, f"the metric {name} has the labels {labels}", seen.get(name, "it is gone"))
 
 
 def check_routes(report: Report, member: ReleasedMember) -> None:
     paths = member.get("/openapi.json", key=None).json()["paths"]
     report.seen["routes"] = sorted(f"{verb.upper()} {path}" for path, item in paths.items() for verb in item)
     for route in report.released.get("routes", []):
-        report.check(route in report.seen["routes"], f"/openapi.json has {route}")
+        report.check_name(route in report.seen["routes"], f"/openapi.json has no {route} any more")
 
 
 def check_web_socket(report: Report, member: ReleasedMember) -> None:

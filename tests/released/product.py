@@ -1,15 +1,16 @@
 """A lineside on the data directory of a release: its commands, its processes, its HTTP port."""
 
 import json
-import os
 import ssl
-import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from harness import Member, Response, request, run
+from release import Clock, Release
+
+CONNECT_ATTEMPTS = 5
 
 
 @dataclass(frozen=True)
@@ -34,29 +35,31 @@ class Outcome:
         return json.loads(self.out)
 
 
-class StartError(Exception):
-    """A member did not come up; the text is the end of its log."""
+def succeed(command: Callable[[], Outcome]) -> Outcome:
+    """Runs a command that must succeed. A busy machine can miss a handshake's timeout, and has then sent nothing."""
+    for _ in range(CONNECT_ATTEMPTS):
+        if "cannot be reached" not in (outcome := command()).errors:
+            break
+    assert outcome.code == 0, outcome.errors + outcome.out
+    return outcome
 
 
 class Product:
     """The binary that is checked, and the release's data: `press` has the authority, `paint` and `weld` joined it."""
 
-    def __init__(self, binary: str, root: Path) -> None:
+    def __init__(self, binary: str, root: Path, release: Release, clock: Clock) -> None:
         self.binary = binary
+        self.release = release
+        self.clock = clock
         self.root = root
         self.data = root / "press"
         self.settings = root / "lineside.toml"
         self.where = ["--config", str(self.settings), "--data-dir", str(self.data)]
         self.keys = dict(line.split() for line in (root / "keys.txt").read_text().splitlines())
-        self.days_later = int(os.environ.get("LATER", "0"))
-        self.environment = fake_time(self.days_later)
-
-    def now(self) -> float:
-        return time.time() + self.days_later * 86_400
 
     def run(self, *arguments: str) -> Outcome:
         """Runs a command that names its places itself."""
-        done = run(*arguments, binary=self.binary, settings=self.environment)
+        done = run(*arguments, binary=self.binary, settings=self.clock.environment)
         return Outcome(done.returncode, done.stdout, done.stderr)
 
     def call(self, *arguments: str) -> Outcome:
@@ -64,7 +67,7 @@ class Product:
         return self.run(*arguments, *self.where)
 
     def accepts(self, arguments: list[str]) -> bool:
-        return self.run(*arguments, "--help").code == 0
+        return run(*arguments, "--help", binary=self.binary).returncode == 0
 
     def certificate(self, directory: Path) -> dict[str, Any]:
         identity: dict[str, Any] = self.run("certs", "show", str(directory), "-o", "json").json()["identity"]
@@ -77,13 +80,15 @@ class Product:
     def up(self) -> "ReleasedMember":
         return self.start("press", "up", "--config", str(self.settings), "--no-init")
 
+    def node(self, name: str, *flags: str) -> "ReleasedMember":
+        """Starts a member at the address that `press` remembers."""
+        place = ["--models", str(self.data / "models"), "--listen", self.release.address(name)]
+        return self.start(name, "node", "--no-mdns", "--name", name, *place, *flags)
+
     def start(self, name: str, role: str, *flags: str) -> "ReleasedMember":
-        member = ReleasedMember(self.root, name, role=role, flags=flags, binary=self.binary, settings=self.environment)
+        member = ReleasedMember(self.root, name, role=role, flags=flags, binary=self.binary, settings=self.clock.environment)
         member.keys = self.keys
-        try:
-            return member.start()
-        except AssertionError as error:
-            raise StartError("\n".join(str(error).splitlines()[-12:])) from error
+        return member.start()
 
 
 class ReleasedMember(Member):
@@ -97,13 +102,3 @@ class ReleasedMember(Member):
 
     def get(self, path: str, key: str | None = "full") -> Response:
         return self.ask(Request("GET", path, key=key))
-
-
-def fake_time(days_later: int) -> dict[str, str]:
-    """The environment variables that move the clock of lineside alone."""
-    if not days_later:
-        return {}
-    library = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
-    if library is None:
-        raise SystemExit("LATER needs Debian's package libfaketime")
-    return {"LD_PRELOAD": str(library), "FAKETIME": f"+{days_later}d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
