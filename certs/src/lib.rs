@@ -161,7 +161,7 @@ pub use token::{
 pub use trust::{Trust, TrustDecision, TrustError};
 pub use web_certificate::WebCertificate;
 pub use web_name::{InvalidWebName, WebName};
-pub use x509::PeerIdentityError;
+pub use x509::{PeerIdentityError, server_names};
 
 /// The former name of [`TrustDecision`].
 #[deprecated(note = "renamed to `TrustDecision`")]

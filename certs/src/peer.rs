@@ -29,6 +29,19 @@ pub struct PeerIdentity {
     pub generation: u32,
 }
 
+/// The random bytes at the start of a local admin's id, where short ids differ. The rest is that of its member's id.
+pub(crate) const LOCAL_ADMIN_RANDOM_BYTES: usize = 8;
+
+impl PeerIdentity {
+    /// Whether only a process with access to the data directory of `member` can have this identity: it is the member's
+    /// own, or that of its [local admin](crate::Subject::local_admin).
+    #[must_use]
+    pub fn is_of_member(&self, member: NodeId) -> bool {
+        let shared_from = if self.role == Role::Admin { LOCAL_ADMIN_RANDOM_BYTES } else { 0 };
+        self.node.as_bytes()[shared_from..] == member.as_bytes()[shared_from..]
+    }
+}
+
 /// Extracts the holder from a chain's leaf certificate. Does not verify the chain, which is the handshake's task.
 ///
 /// # Errors

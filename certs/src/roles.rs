@@ -52,6 +52,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (MEMBER_RESOURCES, &[Node, Gateway, Admin]),
     (MEMBER_LINKS, EVERYBODY),
     (MEMBER_HOLDINGS, EVERYBODY),
+    (MEMBER_URL, &[Node, Gateway, Admin]),
     // The handler admits only admins, and the member itself for a command on its own machine.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
     (method::MEMBER_CORDON, &[Node, Gateway, Admin]),
@@ -162,6 +163,9 @@ pub const MEMBER_RESOURCES: &str = "member.resources";
 
 /// Returns the links from the called member to the others.
 pub const MEMBER_LINKS: &str = "member.links";
+
+/// Returns the URL of the called member's gateway.
+pub const MEMBER_URL: &str = "member.url";
 
 /// Has the called member keep a connection to the caller open, because the caller cannot dial it.
 pub const PATH_KEEP: &str = "path.keep";

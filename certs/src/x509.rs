@@ -82,14 +82,22 @@ impl ParsedCertificate {
 
 /// Returns the names in an HTTPS certificate, omitting any that the CA would not certify.
 pub(crate) fn web_names(certificate: &CertificateDer<'_>) -> Result<Vec<WebName>, PeerIdentityError> {
+    Ok(server_names(certificate)?.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Returns the DNS names and IP addresses for which a certificate is valid.
+///
+/// # Errors
+/// The certificate is malformed.
+pub fn server_names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, PeerIdentityError> {
     let unreadable = |error: String| PeerIdentityError::Unreadable(error);
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| unreadable(error.to_string()))?;
     let names = parsed.subject_alternative_name().map_err(|error| unreadable(error.to_string()))?;
     let names = names.iter().flat_map(|names| &names.value.general_names);
     let names = names.filter_map(|name| match name {
-        GeneralName::DNSName(name) => name.parse().ok(),
-        GeneralName::IPAddress(bytes) => address(bytes)?.to_string().parse().ok(),
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => Some(address(bytes)?.to_string()),
         _ => None,
     });
     Ok(names.collect())

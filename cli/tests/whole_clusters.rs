@@ -69,7 +69,12 @@ fn the_demo_survives_a_killed_node_overflows_and_keeps_inspecting_parts() {
         .by_ref()
         .inspect(|line| eprintln!("{line}"))
         .find(|line| line.contains("log in") || line.contains("login"));
-    let link = last.as_ref().and_then(|line| line.split_once("http://")).expect("a login link").1;
+    let last = last.expect("a hint to log in");
+    assert!(!last.contains("lsc_"), "a login link is only for a terminal: {last}");
+    let login =
+        Command::new("sh").args(["-c", last.split_once("with: ").expect("a command").1]).output().unwrap();
+    let login = String::from_utf8(login.stdout).unwrap();
+    let link = login.trim().strip_prefix("http://").expect("a login link");
     let mut stdout = serde_json::Deserializer::from_reader(demo.0.stdout.take().unwrap()).into_iter();
     let report: Value = stdout.next().unwrap().unwrap();
 

@@ -36,6 +36,7 @@ pub use lineside_gateway_core::{
     config::{
         GatewayConfig, KeysMode, ModelControl, Tls,
         network::{InvalidNetwork, Network},
+        origins::is_origin_pattern,
     },
     errors::status,
     gateway::{shared::Shared, virtual_ip::VirtualIp},
@@ -50,5 +51,4 @@ pub use lineside_gateway_records as records;
 pub use lineside_gateway_rpc::{
     commissioning, dependents::Dependents, quic::GatewayRpc, services::Services, stations,
 };
-pub use origin::is_origin_pattern;
 pub use server::{GatewayError, GatewayServer};

@@ -4,20 +4,20 @@
 //! WebSockets need no preflight. The browser reports the page's origin in headers that a page cannot forge. Other
 //! clients send none of these, and are not checked. Two kinds of pages are rejected:
 //!
-//! * A page from another host.
+//! * A page from another host or port.
 //! * A page whose owner has pointed its host name at the gateway (DNS rebinding), so that `Origin` and `Host` agree.
 //!
 //! Names that only the local network resolves cannot be rebound, and with HTTPS a certificate proves the name.
 
 pub(crate) mod cors;
-mod pattern;
 
-use http::{HeaderMap, HeaderName, header, request::Parts, uri::Authority};
-use lineside_certs::WebName;
-use lineside_gateway_core::{telemetry::throttle::LogThrottle, transport::headers::OptionalHeaders as _};
+use http::{HeaderName, header, request::Parts};
+use lineside_gateway_core::{
+    config::origins::{is_listed, is_origin_pattern},
+    telemetry::throttle::LogThrottle,
+    transport::{headers::OptionalHeaders as _, host::Host},
+};
 use lineside_wire::{Fault, FaultCode};
-
-pub use pattern::is_origin_pattern;
 
 /// The header in which browsers report whether a request is cross-site. It is sent over HTTPS and to `localhost`.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -27,32 +27,36 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// # Errors
 /// The origin is blocked.
 pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), BlockCause> {
+    let is_other_site = matches!(
+        head.headers.first(&FETCH_SITE).map(|site| site.as_bytes()),
+        Some(b"cross-site" | b"same-site")
+    );
     let Some(origin) = head.headers.first(&header::ORIGIN) else {
-        return match head.headers.first(&FETCH_SITE) {
-            Some(site) if site.as_bytes() == b"cross-site" => Err(BlockCause::OtherHost),
-            _ => Ok(()),
-        };
+        return if is_other_site { Err(BlockCause::OtherOrigin) } else { Ok(()) };
     };
     let origin = origin.to_str().unwrap_or_default();
-    if pattern::is_listed(origin, allowed) {
+    if is_listed(origin, allowed) {
         return Ok(());
     }
     let Some((scheme, page)) =
-        origin.split_once("://").and_then(|(scheme, rest)| Some((scheme, host(rest)?)))
+        origin.split_once("://").and_then(|(scheme, rest)| Some((scheme, Host::parse(rest)?)))
     else {
         return Err(BlockCause::UnknownOrigin);
     };
-    if request_host(head).is_none_or(|own| own != page) {
-        return Err(BlockCause::OtherHost);
+    let is_https = scheme == "https";
+    let is_own = Host::of(&head.headers).is_some_and(|own| own.is(&page, if is_https { 443 } else { 80 }));
+    // Without a port in either header, only the browser can tell port 80 from port 443.
+    if !is_own || is_other_site {
+        return Err(BlockCause::OtherOrigin);
     }
-    if scheme == "https" || is_local_name(&page) { Ok(()) } else { Err(BlockCause::Rebinding) }
+    if is_https || page.is_local() { Ok(()) } else { Err(BlockCause::Rebinding) }
 }
 
 /// Why a page may not send a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BlockCause {
     UnknownOrigin,
-    OtherHost,
+    OtherOrigin,
     Rebinding,
 }
 
@@ -72,9 +76,9 @@ impl BlockCause {
     fn message(self, head: &Parts) -> String {
         let (page, otherwise) = match self {
             Self::UnknownOrigin => ("a page of unknown origin", ""),
-            Self::OtherHost => (
-                "a page of another host",
-                ". If it is this gateway's web UI, a proxy has replaced the Host header. For nginx, add: \
+            Self::OtherOrigin => (
+                "a page of another host or port",
+                ". If it is this gateway's web UI, a proxy has changed the Host header. For nginx, add: \
                  proxy_set_header Host $http_host;",
             ),
             Self::Rebinding => ("a page whose host name could be used for DNS rebinding", ". Or use HTTPS"),
@@ -88,31 +92,6 @@ impl BlockCause {
             "{page} may not send this request: if you trust it, list its Origin in gateway.allowed_origins{line}{otherwise}"
         )
     }
-}
-
-/// Returns the host that a request is addressed to. HTTP/2 carries it in the URI.
-fn request_host(head: &Parts) -> Option<String> {
-    let named = |headers: &HeaderMap| host(headers.get(header::HOST)?.to_str().ok()?);
-    named(&head.headers).or_else(|| host(head.uri.authority()?.as_str()))
-}
-
-/// Returns the normalised host of an authority: lower case, without port, trailing dot or brackets.
-fn host(authority: &str) -> Option<String> {
-    let authority = Authority::try_from(authority).ok()?;
-    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
-    let host = host.strip_suffix('.').unwrap_or(host);
-    (!host.is_empty()).then(|| host.to_ascii_lowercase())
-}
-
-/// Returns whether `host` cannot be rebound from outside the network: an IP address, a name without a dot, or a name in
-/// a domain that public DNS does not resolve.
-fn is_local_name(host: &str) -> bool {
-    !host.contains('.')
-        || host.parse::<std::net::IpAddr>().is_ok()
-        || host.ends_with(".localhost")
-        // Reserved for private use. It is not a `WebName`, because the CA must not sign member names for HTTPS.
-        || host.ends_with(".internal")
-        || host.parse::<WebName>().is_ok()
 }
 
 #[cfg(test)]
@@ -139,7 +118,7 @@ mod tests {
             rejection(&[("host", "press.example.com:8080"), ("content-type", "text/plain")], &[]),
             None
         );
-        for site in ["same-origin", "same-site", "none"] {
+        for site in ["same-origin", "none"] {
             assert_eq!(
                 rejection(&[("host", "press.example.com"), ("sec-fetch-site", site)], &[]),
                 None,
@@ -152,18 +131,22 @@ mod tests {
     fn a_page_of_the_gateway_itself_may_and_no_other() {
         for (origin, host) in [
             ("http://press:8080", "press:8080"),
-            ("http://press:3000", "press:8080"),
-            ("https://PRESS", "press:8443"),
-            ("http://press.local.", "press.local:8080"),
+            ("https://PRESS", "press"),
+            ("https://press", "press:443"),
+            ("http://press.local.:8080", "press.local:8080"),
             ("http://localhost:8080", "localhost:8080"),
             ("http://192.168.1.20:8080", "192.168.1.20:8080"),
-            ("http://[fd00::1]:80", "[fd00::1]:8080"),
+            ("http://[fd00::1]:80", "[fd00::1]"),
         ] {
             assert_eq!(from(origin, host), None, "{origin}");
         }
-        for origin in
-            ["http://evil.example", "http://press.evil.example", "http://localhost", "https://10.0.0.7"]
-        {
+        for origin in [
+            "http://evil.example:8080",
+            "http://press.evil.example",
+            "http://localhost:8080",
+            "http://press:3000",
+            "http://press",
+        ] {
             let message = from(origin, "press:8080").unwrap_or_default();
             assert!(message.starts_with("a page of another host"), "{origin}: {message}");
         }
@@ -171,9 +154,14 @@ mod tests {
             let message = from(origin, "press:8080").unwrap_or_default();
             assert!(message.starts_with("a page of unknown origin"), "{origin}: {message}");
         }
-        let message =
-            rejection(&[("host", "press"), ("sec-fetch-site", "cross-site")], &[]).unwrap_or_default();
-        assert!(message.starts_with("a page of another host"), "{message}");
+        for headers in [
+            &[("host", "press"), ("sec-fetch-site", "cross-site")][..],
+            &[("host", "press"), ("sec-fetch-site", "same-site")],
+            &[("host", "press"), ("origin", "http://press"), ("sec-fetch-site", "cross-site")],
+        ] {
+            let message = rejection(headers, &[]).unwrap_or_default();
+            assert!(message.starts_with("a page of another host"), "{message}");
+        }
     }
 
     #[test]
@@ -207,7 +195,7 @@ mod tests {
         for host in
             ["press.plant.lan", "press.home.arpa", "a.localhost", "press.corp", "press.plant.internal"]
         {
-            assert_eq!(from(&format!("http://{host}:8080"), host), None, "{host}");
+            assert_eq!(from(&format!("http://{host}"), host), None, "{host}");
         }
         assert_eq!(from("https://press.example.com", "press.example.com"), None);
         let own = [("origin", "http://press.example.com:8080"), ("host", "press.example.com:8080")];

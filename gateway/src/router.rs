@@ -31,6 +31,7 @@ use lineside_gateway_core::{
         body::{self, InBody, OutBody},
         compression, explain,
         headers::{self, OptionalHeaders as _},
+        host,
         response::HttpResponse,
         upload::UploadTimes,
     },
@@ -96,8 +97,9 @@ pub(crate) async fn respond(
     shard: &Arc<Shard>,
     guard: &ConnGuard,
     origin: &Origin,
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
 ) -> Response<OutBody> {
+    host::set_from_uri(&mut request);
     if grpc::is_grpc(request.headers()) {
         // gRPC over HTTP/1.1 is rejected without reading the body.
         let closes = request.version() < Version::HTTP_2;
@@ -339,11 +341,14 @@ fn admit<'c>(
 ) -> Result<(&'c Caller, bool), Rejection> {
     let operation = route.operation;
     let caller = match source {
-        Source::Job { caller, .. } => caller.clone().with_headers(&head.headers),
+        Source::Job { caller, .. } => caller.clone().with_stored(&head.headers),
         Source::Connection(_) if operation.is_public => shared.auth.anybody(origin, &head.headers),
         Source::Connection(_) => {
             let unknown = |_: &Rejection| *known = Some(shared.auth.anybody(origin, &head.headers));
-            shared.auth.caller(origin, &head.headers).inspect_err(unknown)?
+            let caller = shared.auth.caller(origin, &head.headers);
+            caller
+                .and_then(|caller| shared.auth.check_query(caller, head.uri.query()))
+                .inspect_err(unknown)?
         }
     };
     let caller = &*known.insert(match head.uri.query() {

@@ -5,22 +5,13 @@ use std::{fmt, str::FromStr};
 use lineside_wire::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::UnixMs;
-
 /// Identifies a job and the member that accepted it, so that any gateway can route requests for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId {
     /// The member that stores the job.
     pub member: NodeId,
-    /// A number that increases with time. It is guessable, so access is controlled by the job's owner instead.
+    /// A random number. For a client without a key, knowing it proves that the job is its own.
     pub number: u64,
-}
-
-impl JobId {
-    /// Returns the time at which the id was assigned.
-    pub(crate) const fn time(self) -> UnixMs {
-        self.number >> RANDOM_BITS
-    }
 }
 
 /// The error for a string that is not a valid job id.
@@ -60,9 +51,6 @@ impl<'de> Deserialize<'de> for JobId {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
-
-/// The number of random low bits in a job's number. The high bits hold the time.
-pub(crate) const RANDOM_BITS: u32 = 22;
 
 #[cfg(test)]
 mod tests {

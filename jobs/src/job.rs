@@ -6,12 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobId, UnixMs};
 
-/// The caller that submitted a job, and may access it.
+/// The prefix of a keyless owner's encoding. It has the length of a node id, so that 0.7.0 stores and forwards it, and no
+/// random id begins like it.
+const KEYLESS_PREFIX: [u8; 6] = [0; 6];
+
+/// A client, as the owner of jobs, files, webhook secrets, stored responses and sequences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {
-    /// An unauthenticated caller.
+    /// The programs on a gateway's own machine that send no key. What was stored without an owner is theirs.
     #[default]
-    Anybody,
+    Loopback,
+    /// Any other client without a key of the cluster; see [`Self::keyless`].
+    Keyless([u8; 16]),
     /// The holder of an API key: the key's id, never the key.
     Key([u8; 8]),
     /// The holder of a certificate.
@@ -19,11 +25,27 @@ pub enum Owner {
 }
 
 impl Owner {
-    /// Returns the stored encoding, whose length identifies the variant.
+    /// Returns the client without a key whose address and name have this hash.
+    #[must_use]
+    pub fn keyless(hash: [u8; 10]) -> Self {
+        let mut bytes = [0; 16];
+        bytes[..KEYLESS_PREFIX.len()].copy_from_slice(&KEYLESS_PREFIX);
+        bytes[KEYLESS_PREFIX.len()..].copy_from_slice(&hash);
+        Self::Keyless(bytes)
+    }
+
+    /// Whether a key or a certificate proves who the owner is.
+    #[must_use]
+    pub const fn is_verified(&self) -> bool {
+        matches!(self, Self::Key(_) | Self::Certificate(_))
+    }
+
+    /// Returns the stored encoding.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         match self {
-            Self::Anybody => &[],
+            Self::Loopback => &[],
+            Self::Keyless(bytes) => bytes,
             Self::Key(id) => id,
             Self::Certificate(node) => node.as_bytes(),
         }
@@ -33,8 +55,9 @@ impl Owner {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         match bytes.len() {
-            0 => Some(Self::Anybody),
+            0 => Some(Self::Loopback),
             8 => bytes.try_into().ok().map(Self::Key),
+            16 if bytes.starts_with(&KEYLESS_PREFIX) => bytes.try_into().ok().map(Self::Keyless),
             16 => bytes.try_into().ok().map(|node| Self::Certificate(NodeId::from_bytes(node))),
             _ => None,
         }

@@ -31,7 +31,7 @@ use tokio::sync::broadcast;
 use crate::{
     ATTEMPTS_MAX, Answer, BatchTimes, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument,
     NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
-    id::RANDOM_BITS, replication::Copies,
+    replication::Copies,
 };
 use flush::Unflushed;
 use payload::{Body, FileGuard, Payloads};
@@ -87,8 +87,8 @@ pub struct SqliteStore {
     payloads: Payloads,
     unflushed: Arc<Unflushed>,
     changes: broadcast::Sender<Arc<Job>>,
-    /// The most recently assigned job number.
-    number: AtomicU64,
+    /// Counts the jobs of batches, for their numbers.
+    batch_jobs: AtomicU64,
     /// The replica store, if replication is enabled.
     copies: Arc<OnceLock<Arc<Copies>>>,
     /// The time of the last activity before this process.
@@ -124,7 +124,7 @@ impl SqliteStore {
             payloads,
             unflushed: Arc::new(Unflushed::new(&file)),
             changes,
-            number: AtomicU64::new(0),
+            batch_jobs: AtomicU64::new(0),
             copies: Arc::default(),
             seen_at,
             opened_at: now,
@@ -151,13 +151,16 @@ impl SqliteStore {
         Box::pin(self.table.call(Durability::Crash, |table| Ok(table.fill_percent())))
     }
 
-    /// Allocates a job number. Numbers increase with time, so that new rows are adjacent in the index. Random numbers
-    /// would cost one page of the write-ahead log each.
-    fn number(&self, now: UnixMs) -> u64 {
-        let fresh = now << RANDOM_BITS | u64::from(rand::random::<u32>() >> (u32::BITS - RANDOM_BITS));
-        let advance = |last: u64| Some(fresh.max(last.wrapping_add(1)));
-        let last = self.number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
-        fresh.max(last.unwrap_or_default().wrapping_add(1))
+    /// Allocates a job's number, which nobody can guess without the id of the job's `batch`.
+    ///
+    /// The jobs of a batch follow its own random number. That keeps them in the order of its file, and adjacent in the
+    /// index, where each would otherwise cost a page of the write-ahead log.
+    fn number(&self, batch: Option<u64>) -> u64 {
+        match batch {
+            Some(batch) => batch.wrapping_add(self.batch_jobs.fetch_add(1, Ordering::Relaxed) + 1),
+            // Lists compare numbers both as signed integers and as text, which agree only without the top bit.
+            None => rand::random::<u64>() >> 1,
+        }
     }
 
     async fn insert(
@@ -197,7 +200,8 @@ impl SqliteStore {
 impl JobStore for SqliteStore {
     fn submit(&self, job: NewJob, now: UnixMs) -> Later<'_, Job> {
         Box::pin(async move {
-            let id = JobId { member: self.member, number: self.number(now) };
+            let number = self.number(job.part_of.as_ref().map(|(batch, _)| *batch));
+            let id = JobId { member: self.member, number };
             match self.copies.get() {
                 Some(copies) => self.submit_copied(copies, id, job, now).await,
                 None => self.insert(id, job, None, now).await,

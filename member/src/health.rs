@@ -74,6 +74,9 @@ const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between the checks of free space and of expiry times.
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long a gateway may take to meet a CA host and get its first HTTPS certificate.
+const FIRST_CERTIFICATE_WAIT: Duration = Duration::from_secs(60);
+
 /// Runs the health checks, and publishes their diagnostics.
 pub(crate) struct HealthMonitor {
     pub(crate) local: Arc<LocalMember>,
@@ -247,6 +250,7 @@ impl HealthMonitor {
     async fn check_expiry(&self) {
         let mut changes = self.credentials.changes();
         let (mut expired, mut read_at) = (Vec::new(), None);
+        let certificate_due_at = tokio::time::Instant::now() + FIRST_CERTIFICATE_WAIT;
         loop {
             let identity = self.credentials.identity();
             let trust = identity.trust();
@@ -267,9 +271,14 @@ impl HealthMonitor {
                     .and_then(|expires| expiry::ca_certificate(expires, now));
                 self.publish(subject::CA_CERTIFICATE, Vec::from_iter(ca));
             }
-            let validity = self.gateway.as_ref().and_then(|gateway| gateway.shared.tls.as_ref()?.validity());
+            let tls = self.gateway.as_ref().and_then(|gateway| gateway.shared.tls.as_ref());
             let is_from_files = self.settings.borrow().gateway.tls == Tls::Files;
-            let https = validity.and_then(|validity| expiry::https_certificate(validity, is_from_files, now));
+            let https = tls.and_then(|tls| match tls.validity() {
+                Some(validity) => expiry::https_certificate(validity, is_from_files, now),
+                None => {
+                    (certificate_due_at <= tokio::time::Instant::now()).then(expiry::no_https_certificate)
+                }
+            });
             self.publish(subject::HTTPS_CERTIFICATE, Vec::from_iter(https));
             tokio::select! {
                 () = sleep(CAPACITY_INTERVAL) => {}

@@ -62,6 +62,7 @@ pub use lineside_member_config as config;
 pub use lineside_member_control::{
     authority::{
         hosts::HostAdded,
+        https_certificate::GatewayUrl,
         restore::{OldIdentity, ReplaceOptions, Replaced},
     },
     cluster::{

@@ -34,6 +34,8 @@ use std::{
 #[cfg(test)]
 mod tests;
 
+use crate::sequence::SequenceId;
+
 /// Interval, in batches, at which the oldest request leads. It delays urgent requests by at most a sixteenth.
 const OLDEST_EVERY: u32 = 16;
 
@@ -103,7 +105,7 @@ pub(crate) struct RequestMeta {
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
     /// The sequence id. Requests of one sequence run in order and unbatched.
-    pub(crate) sequence: Option<Arc<str>>,
+    pub(crate) sequence: Option<Arc<SequenceId>>,
 }
 
 /// The next action of an idle session.
@@ -161,7 +163,7 @@ pub(crate) struct Batcher<J> {
     /// Shapes that gained a request since the last check for a full batch. Empty without a delay.
     dirty_shapes: BTreeSet<Arc<[u64]>>,
     /// For each sequence with a ready or running request, the requests that are blocked behind it.
-    sequences: HashMap<Arc<str>, VecDeque<Item<J>>>,
+    sequences: HashMap<Arc<SequenceId>, VecDeque<Item<J>>>,
 }
 
 impl<J> Batcher<J> {
@@ -234,7 +236,7 @@ impl<J> Batcher<J> {
     }
 
     /// Unblocks the next request of `sequence`, after the previous one has finished.
-    pub(crate) fn advance_sequence(&mut self, sequence: &str) {
+    pub(crate) fn advance_sequence(&mut self, sequence: &SequenceId) {
         let Some(blocked) = self.sequences.get_mut(sequence) else { return };
         match blocked.pop_front() {
             Some(next) => self.insert_ready(next),

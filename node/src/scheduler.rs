@@ -29,6 +29,7 @@ use crate::{
     batcher::{BatchDecision, BatchRules, Batcher, RequestMeta, WaitingRequest},
     queue::ShedFilter,
     request::QueuedRequest,
+    sequence::SequenceId,
 };
 
 /// The waiting requests of one version.
@@ -116,7 +117,7 @@ impl<J> Scheduler<J> {
     }
 
     /// Unblocks the next request of `sequence`, after the previous one has finished.
-    pub(crate) fn advance_sequence(&self, sequence: &str) {
+    pub(crate) fn advance_sequence(&self, sequence: &SequenceId) {
         lock(&self.batcher).advance_sequence(sequence);
         self.idle.wake_one();
     }

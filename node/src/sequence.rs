@@ -91,7 +91,7 @@ enum Feed {
 
 #[derive(Debug, Default)]
 struct KeptSequences {
-    sequences: HashMap<Arc<str>, KeptSequence>,
+    sequences: HashMap<Arc<SequenceId>, KeptSequence>,
     bytes: u64,
     /// The time of the last sweep for idle sequences.
     swept_at: Option<Instant>,
@@ -108,11 +108,25 @@ struct KeptSequence {
     runs: bool,
 }
 
+/// Identifies a sequence. Clients choose names without knowing each other's, so each client has names of its own.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct SequenceId {
+    pub(crate) owner: Vec<u8>,
+    pub(crate) name: String,
+}
+
+#[cfg(test)]
+impl SequenceId {
+    pub(crate) fn named(name: &str) -> Arc<Self> {
+        Arc::new(Self { owner: Vec::new(), name: name.to_owned() })
+    }
+}
+
 /// What one request does with its sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Step {
     /// The sequence id, if the node holds the state.
-    pub(crate) id: Option<Arc<str>>,
+    pub(crate) id: Option<Arc<SequenceId>>,
     pub(crate) start: bool,
     pub(crate) end: bool,
     /// The state that the caller supplied.
@@ -210,12 +224,14 @@ impl Sequences {
             }
             (Some(_) | None, _) => {}
         }
-        if let Some(id) = id {
+        let id = id
+            .map(|name| Arc::new(SequenceId { owner: context.session_owner.clone(), name: name.to_owned() }));
+        if let Some(id) = &id {
             let mut kept = self.kept();
             let live = kept.sequences.get_mut(id).filter(|entry| !entry.is_idle(self.idle_max, now));
             live.into_iter().for_each(|entry| entry.used = now);
         }
-        Ok(Step { id: id.map(Arc::from), start, end, supplied, wants_state })
+        Ok(Step { id, start, end, supplied, wants_state })
     }
 
     /// Starts a request's run on the current state of its sequence.
@@ -302,13 +318,13 @@ impl Sequences {
         Err(Fault::new(FaultCode::Busy, text).retry_after_ms(wait))
     }
 
-    fn lost(&self, id: &str) -> Fault {
-        let id = clipped(id, ID_CHARS_SHOWN);
+    fn lost(&self, id: &SequenceId) -> Fault {
+        let id = clipped(&id.name, ID_CHARS_SHOWN);
         Fault::new(
             FaultCode::SequenceLost,
             format!(
                 "the state of the sequence {id:?} is not on this node: its node is gone, it was idle for \
-                 more than {:?}, the model was loaded again, or it never began; begin it again with {START}",
+                 more than {:?}, the model was loaded again, or this client never began it; begin it again with {START}",
                 self.idle_max
             ),
         )
@@ -404,8 +420,8 @@ fn flag(params: &InferParams, name: &str) -> Result<Option<bool>, Fault> {
     }
 }
 
-fn still_runs(id: &str) -> Fault {
-    let id = clipped(id, ID_CHARS_SHOWN);
+fn still_runs(id: &SequenceId) -> Fault {
+    let id = clipped(&id.name, ID_CHARS_SHOWN);
     Fault::new(FaultCode::Busy, format!("the previous request of the sequence {id:?} is still running"))
         .retry_after_ms(1)
 }

@@ -266,6 +266,10 @@ impl NodeState {
         if call.context.is_line() && !(call.peer.role.is_member() && LineParams::is_in(&call.params)) {
             call.context.affinity = None;
         }
+        // A client that calls a node directly is the same owner as at a gateway.
+        if call.context.session.is_some() && !call.peer.role.is_member() {
+            call.context.session_owner = call.peer.node.as_bytes().to_vec();
+        }
         let (params, client) = match self.check_accepting().and_then(|()| decode_part(&call.params)) {
             Ok(params) => ClientParams::into_parts(params),
             Err(fault) => return self.reject(call.reply, &fault),

@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use lineside_wire::RequestClient;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,8 @@ pub struct InspectionRecord {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Details {
+    /// The client that sent the request or triggered the station; `null` for a PLC, a camera or a timer.
+    pub client: Option<RequestClient>,
     /// The fields of later releases, which a gateway must not drop during a rolling upgrade, nor a correction after a
     /// rollback.
     #[serde(flatten)]
@@ -34,6 +37,12 @@ pub struct Details {
 }
 
 impl Details {
+    /// Returns the details of an inspection for this client.
+    #[must_use]
+    pub fn of_client(client: Option<RequestClient>) -> Self {
+        Self { client, ..Self::default() }
+    }
+
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -17,7 +17,7 @@ use lineside_station_machine::{
     StationSignals, Timing,
 };
 use lineside_wire::{
-    PART_BYTES_MAX,
+    PART_BYTES_MAX, RequestClient,
     summary::{Prediction, Summary, VerdictWords},
     wall_clock,
 };
@@ -45,7 +45,7 @@ pub(crate) enum Request {
     /// The PLC has read, or confirmed the write of, the verdict with this [`StationSignals::deadline`].
     Delivered(std::time::Instant),
     /// A caller waits for an inspection.
-    Call { part: Option<String>, recipe: Option<u16>, caller: Caller },
+    Call { part: Option<String>, recipe: Option<u16>, client: Option<RequestClient>, caller: Caller },
     /// The timer's interval has passed.
     Tick,
     /// The station shuts down.
@@ -67,6 +67,7 @@ struct Current {
     /// What a call has said about its part.
     part: Option<String>,
     recipe: Option<u16>,
+    client: Option<RequestClient>,
     caller: Option<Caller>,
     image: Option<Image>,
     model_version: Option<String>,
@@ -181,7 +182,7 @@ impl Driver {
                 self.apply(Input::Signals(signals));
                 _ = applied.send(());
             }
-            Request::Call { part, recipe, caller } => {
+            Request::Call { part, recipe, client, caller } => {
                 // An inspection that is past its deadline must not make this caller busy.
                 self.apply(Input::Wake);
                 self.check_side();
@@ -191,7 +192,8 @@ impl Driver {
                 }
                 // Before the trigger, which may end the inspection at once.
                 if self.machine.state() == State::Idle {
-                    self.current = Current { part, recipe, caller: Some(caller), ..Current::default() };
+                    self.current =
+                        Current { part, recipe, client, caller: Some(caller), ..Current::default() };
                 } else {
                     _ = caller.send(Err(TriggerError::Busy));
                 }
@@ -501,6 +503,7 @@ impl Driver {
             image_wait,
             inference: image_wait.map(|image_wait| total.saturating_sub(image_wait)),
             total,
+            client: current.client,
             image: current.image,
         };
         tracing::debug!(number, part = inspection.part, ?outcome, ?total, "inspected");

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
 use lineside_station_machine::{ErrorCode, Outcome};
-use lineside_wire::summary::Prediction;
+use lineside_wire::{RequestClient, summary::Prediction};
 
 use crate::{Recipe, StationConfig};
 
@@ -124,6 +124,9 @@ pub struct Inspection {
     /// From the trigger to the result.
     #[serde(rename = "total_ms", serialize_with = "millis")]
     pub total: Duration,
+    /// The client whose call triggered it. Only the record names it: other clients can read a station's last result.
+    #[serde(skip)]
+    pub client: Option<RequestClient>,
     /// The image that the model got.
     #[serde(skip)]
     pub image: Option<Image>,
@@ -140,6 +143,7 @@ impl Inspection {
             model: self.model.clone(),
             model_version: self.model_version.clone(),
             prediction: None,
+            client: None,
             image: None,
             ..*self
         }

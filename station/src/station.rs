@@ -13,7 +13,7 @@ use tokio::{
 
 use lineside_station_camera::{Camera, CameraError, Frame, Health, TestFailure};
 use lineside_station_machine::State;
-use lineside_wire::{PART_BYTES_MAX, image_check::ImageReport};
+use lineside_wire::{PART_BYTES_MAX, RequestClient, image_check::ImageReport};
 use serde::Deserialize;
 use tracing::Instrument;
 
@@ -160,6 +160,7 @@ impl StationHandle {
         &self,
         part: Option<String>,
         recipe: Option<u16>,
+        client: Option<RequestClient>,
     ) -> Result<Arc<Inspection>, TriggerError> {
         if self.plc.is_some() {
             return Err(TriggerError::PlcOnly);
@@ -174,7 +175,7 @@ impl StationHandle {
         }
         let (caller, result) = oneshot::channel();
         self.requests
-            .send(Request::Call { part, recipe, caller })
+            .send(Request::Call { part, recipe, client, caller })
             .await
             .map_err(|_| TriggerError::Stopped)?;
         result.await.unwrap_or(Err(TriggerError::Stopped))

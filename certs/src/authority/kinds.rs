@@ -7,6 +7,7 @@ use lineside_wire::{NAMED_METHODS, NodeId, Role, SignedTrust, method};
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
+use crate::peer::LOCAL_ADMIN_RANDOM_BYTES;
 use crate::{ApiKeyId, TokenId};
 
 /// The subject of a certificate.
@@ -25,6 +26,15 @@ impl Subject {
     #[must_use]
     pub fn new(role: Role, name: impl Into<String>) -> Self {
         Self { role, node: NodeId::from_bytes(rand::rng().random()), name: name.into() }
+    }
+
+    /// Creates the admin for a command that has opened the CA in the data directory of `member`. Only the CA chooses
+    /// ids, so the id proves where the command runs: see [`PeerIdentity::is_of_member`](crate::PeerIdentity::is_of_member).
+    #[must_use]
+    pub fn local_admin(member: NodeId, name: impl Into<String>) -> Self {
+        let mut node = *member.as_bytes();
+        node[..LOCAL_ADMIN_RANDOM_BYTES].copy_from_slice(&rand::random::<[u8; LOCAL_ADMIN_RANDOM_BYTES]>());
+        Self { role: Role::Admin, node: NodeId::from_bytes(node), name: name.into() }
     }
 }
 

@@ -106,11 +106,11 @@ impl ConnectArgs {
     }
 }
 
-fn run_as(
+fn run_as<T>(
     identity: &Credentials,
     addresses: &[String],
-    command: impl AsyncFnOnce(&Client) -> Outcome,
-) -> Outcome {
+    command: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     runtime()?.block_on(async {
         let client = connect(identity, addresses).await?;
         let outcome = command(&client).await;
@@ -308,14 +308,15 @@ pub(crate) fn running_here(config: &Config) -> Result<AddressFile, String> {
 
 /// Fetches the member list with this machine's identity, from the local member or else from the seeds.
 pub(crate) fn members_from_here(config: &Config) -> Result<Vec<MemberRow>, Failure> {
-    let identity = identity_here(config)?;
-    let addresses = addresses(&[], config)?;
-    runtime()?.block_on(async {
-        let client = connect(&identity, &addresses.found).await?;
-        let list = client.members().await.map_err(|error| call_failed(&error));
-        client.close().await;
-        Ok(list?.members)
-    })
+    ask_from_here(config, async |client| Ok(members(client).await?.members))
+}
+
+/// Connects to this machine's member with its identity, for the calls of `ask`.
+pub(crate) fn ask_from_here<T>(
+    config: &Config,
+    ask: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    run_as(&identity_here(config)?, &addresses(&[], config)?.found, ask)
 }
 
 /// Parses an address for [`Client::connect`], and adds the default port if it has none.

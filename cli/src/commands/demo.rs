@@ -41,7 +41,7 @@ const AFTER_HELP: &str = "\
 Starts three nodes and a gateway on this machine, sends them images and vibration data over HTTP and QUIC, kills a \
 node and restarts it. That node also runs a station with a simulated camera and PLC, which inspects and records \
 trays of parts: its standby takes over, and the trays go on. A burst of requests then overflows to a second site, also \
-on this machine. Without --exit they keep running until Ctrl-C, also with --json, and a login link leads to the parts. \
+on this machine. Without --exit they keep running until Ctrl-C, also with --json, and a login leads to the parts. \
 All of them exit with the demo.
 
 The report goes to stdout, progress to stderr. Exits with 1 if a request was lost or got a wrong response, or if a \

@@ -215,8 +215,8 @@ const fn explain_fault(code: FaultCode) -> (&'static str, &'static str) {
         ),
         FaultCode::Internal => ("internal error", "find the `request_id` in the member's log, and report it"),
         FaultCode::PermissionDenied => (
-            "the key or role does not allow this",
-            "`lineside keys list` and `lineside certs roles` show the permissions",
+            "the key or role does not allow this, or the host or origin is not listed",
+            "`lineside keys list` and `lineside certs roles` show the permissions; `gateway.allowed_origins` lists hosts",
         ),
         FaultCode::ModelNotFound => ("unknown model or version", "`lineside models` lists the models"),
         FaultCode::ModelUnavailable => (

@@ -2,17 +2,14 @@
 
 mod update;
 
-use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    num::NonZeroU32,
-    time::Duration,
-};
+use std::{io::IsTerminal as _, num::NonZeroU32, time::Duration};
 
 use clap::{Args, Subcommand};
 use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, AccessRole, ApiKeyId, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, Trust, WholeApiKey,
 };
+use lineside_client::Client;
 use lineside_gateway::KeysMode;
 use lineside_util::spelling;
 use lineside_wire::{API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, matches_pattern};
@@ -21,11 +18,13 @@ use serde_json::{Value, json};
 
 use super::{
     certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority},
-    connect::{members_from_here, running_here},
+    connect::{ask_from_here, identity_here, members, members_from_here},
+    gateway_url,
 };
 use crate::{
-    config::{Tls, host_name, read_time},
+    config::read_time,
     exit::{Exit, Failure, Outcome},
+    member::GatewayUrl,
     output::{self, Format, FormatArgs, Table, WithFormat, until, utc},
 };
 
@@ -189,7 +188,16 @@ impl CreateArgs {
         if let Err(error) = printed {
             return Err(created.revoke_unprinted(&error, &ca));
         }
-        output::note(created.instructions(seconds(ca.now), &gateway_url(&ca), &ca.config.data_dir_flag()));
+        let (members, url) = members_and_url(&ca);
+        // A key that goes to a file or a program stays off the screen, and stderr may be a log.
+        let is_shown = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
+        let ca_pem = identity_here(&ca.config).map(|own| own.identity().trust().authorities_pem());
+        let call = gateway_url::first_call(
+            &url,
+            if is_shown { &created.key } else { "$KEY" },
+            &ca_pem.unwrap_or_default(),
+        );
+        output::note(created.instructions(seconds(ca.now), &ca.config.data_dir_flag()));
         if let Some(limit) = limit {
             let burst = limit.burst_size();
             let requests = if burst.get() == 1 { "request" } else { "requests" };
@@ -198,7 +206,9 @@ impl CreateArgs {
                 limit.rate
             ));
         }
-        for warning in created.warnings(&ca, cluster_members(&ca).as_deref()) {
+        let with_key = if is_shown { "" } else { ", with the key in the variable KEY" };
+        output::note(format_args!("To try it, paste this on the client's machine{with_key}:\n\n{call}"));
+        for warning in created.warnings(&ca, members.as_deref()) {
             output::note(format_args!("\nwarning: {warning}"));
         }
         ca.warn_of_passphrase();
@@ -264,7 +274,7 @@ impl NewKey {
         let mut warnings = Vec::new();
         if ca.config.gateway.keys == KeysMode::Optional {
             warnings.push(format!(
-                "keys are still optional, so a client that omits its key has neither its scope nor its limit.\nTo \
+                "keys are optional, so a client that omits its key has neither its scope nor its limit.\nTo \
                  require them: lineside config set gateway.keys=required{}",
                 ca.config.data_dir_flag()
             ));
@@ -285,9 +295,8 @@ impl NewKey {
         warnings
     }
 
-    /// Returns the instructions for the user. `gateway_url` is the gateway's HTTP address, and `flag` is the
-    /// `--data-dir` flag that local commands need to find the CA.
-    fn instructions(&self, now: u64, gateway_url: &str, flag: &str) -> String {
+    /// Returns the instructions for the user. `flag` is the `--data-dir` flag that local commands need to find the CA.
+    fn instructions(&self, now: u64, flag: &str) -> String {
         let Self { id, name, models, methods, expires, .. } = self;
         let ends = match expires {
             Some(expires) => format!("until {} ({})", utc(*expires), until(*expires, now)),
@@ -296,33 +305,21 @@ impl NewKey {
         let local = if self.local_only { "\nIts requests and jobs never go to an upstream." } else { "" };
         format!(
             "\nThis is the key of {name:?}. It is shown only once; only its hash is stored.\nIt may call {}, \
-             with the models {}, {ends}.{local}\nTo try it:    curl -H \"X-Api-Key: $KEY\" \
-             {gateway_url}/v1/models\nTo revoke it: lineside keys revoke {id}{flag}",
+             with the models {}, {ends}.{local}\nTo revoke it: lineside keys revoke {id}{flag}",
             methods.join(", "),
             models.join(", "),
         )
     }
 }
 
-/// Returns curl's arguments for the local gateway, whether or not it runs. Uses HTTPS if it is enabled, so that an
-/// eavesdropper cannot read the key.
-fn gateway_url(ca: &LocalAuthority) -> String {
-    let running = running_here(&ca.config).ok().and_then(|running| running.http);
-    let address = running.unwrap_or(ca.config.gateway.http);
-    let ip = match address.ip() {
-        ip if !ip.is_unspecified() => ip,
-        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+/// Returns the members, if the cluster can be asked, and the URL of a gateway, whether or not one runs.
+fn members_and_url(ca: &LocalAuthority) -> (Option<Vec<MemberRow>>, GatewayUrl) {
+    let ask = async |client: &Client| {
+        let rows = members(client).await?.members;
+        Ok((gateway_url::of_cluster(client, &rows).await, rows))
     };
-    let local = SocketAddr::new(ip, address.port());
-    match ca.config.gateway.tls {
-        Tls::Off => format!("http://{local}"),
-        Tls::Cluster => {
-            format!("--cacert <(lineside certs ca{}) https://{local}", ca.config.data_dir_flag())
-        }
-        // A certificate from a file is for the host name that clients use, and rarely for loopback.
-        Tls::Files => format!("https://{}:{}", host_name(), local.port()),
-    }
+    let (url, rows) = ca.is_published().then(|| ask_from_here(&ca.config, ask).ok()).flatten().unzip();
+    (rows, url.flatten().unwrap_or_else(|| gateway_url::of_settings(&ca.config)))
 }
 
 impl ListArgs {
@@ -514,16 +511,13 @@ mod tests {
         let machine = TestMachine::founded("press");
         let (created, ca) = create_args(&machine, "press-7").create().unwrap();
         assert!(created.key.starts_with("lsk_") && created.key.contains(&created.id));
-        let message = created.instructions(seconds(ca.now), &gateway_url(&ca), " --data-dir /line");
+        let message = created.instructions(seconds(ca.now), " --data-dir /line");
         assert!(!message.contains(&created.key), "the secret is told twice");
         assert!(
             message.contains("It may call infer, models.list, models.get, with the models *, until 20"),
             "{message}"
         );
-        assert!(
-            message.contains("(365d)")
-                && message.contains("curl -H \"X-Api-Key: $KEY\" http://127.0.0.1:8080/v1/models")
-        );
+        assert!(message.contains("(365d)"), "{message}");
         assert!(message.ends_with(&format!("keys revoke {} --data-dir /line", created.id)), "{message}");
         let rows = ca.authority.keys(ca.now).unwrap();
         let text = table(&rows, |_| None, seconds(ca.now)).to_string();
@@ -536,7 +530,7 @@ mod tests {
             ..create_args(&machine, "weld")
         };
         let (never, ca) = never.create().unwrap();
-        let message = never.instructions(seconds(ca.now), "http://gateway", "");
+        let message = never.instructions(seconds(ca.now), "");
         assert!(message.contains("models defect*, until it is revoked"), "{message}");
     }
 
@@ -546,7 +540,7 @@ mod tests {
         create_args(&machine, "weld").create().unwrap();
         let (created, ca) =
             CreateArgs { local_only: true, ..create_args(&machine, "press-7") }.create().unwrap();
-        assert!(created.instructions(seconds(ca.now), "", "").contains("never go to an upstream"));
+        assert!(created.instructions(seconds(ca.now), "").contains("never go to an upstream"));
         let rows = ca.authority.keys(ca.now).unwrap();
         let listed = |at: usize| serde_json::to_value(ListedKey::new(&rows[at], None)).unwrap();
         for (json, local_only) in

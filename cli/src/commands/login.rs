@@ -8,17 +8,19 @@ use std::{
 use clap::{Args, ValueEnum};
 use lineside_certs::{AccessRole, roles};
 use lineside_client::{AskError, Client, Standing};
-use lineside_gateway::{CODE_LIFETIME, LoginRequest, LoginResponse, SESSION_LIFETIME};
+use lineside_gateway::{CODE_LIFETIME, GatewayConfig, LoginRequest, LoginResponse, SESSION_LIFETIME};
 use lineside_wire::FaultCode;
 use serde::Serialize;
 
 use super::{
     connect::{ConnectArgs, ConnectOptions, call_failed, connect, members, runtime},
+    gateway_url,
     passphrase::PassphraseArgs,
 };
 use crate::{
-    config::{Tls, host_name},
+    config::host_name,
     exit::{Exit, Failure, OrFail as _, Outcome},
+    member::GatewayUrl,
     output::{self, FormatArgs},
 };
 
@@ -73,7 +75,7 @@ impl LoginArgs {
         };
         let mut params = LoginRequest::new(self.name.unwrap_or_else(|| role.as_str().to_owned()), role);
         params.passphrase = passphrase.as_deref().cloned();
-        let login: LoginResponse = runtime()?.block_on(async {
+        let (login, url) = runtime()?.block_on(async {
             let client = connect(&options.identity, &options.addresses).await?;
             let login = create(&client, &options, &params).await;
             client.close().await;
@@ -92,11 +94,18 @@ impl LoginArgs {
             WHAT,
             "upgrade this command to the member's release",
         )?;
-        let url = format!("{}/#code={}", base_url(http, login.tls), login.code);
+        let as_reported = || GatewayConfig { tls: login.tls, ..options.config.gateway.clone() };
+        let gateway = url.unwrap_or_else(|| GatewayUrl::of(&as_reported(), http));
+        let url = format!("{gateway}/#code={}", login.code);
         self.format
             .output
             .write(format_args!("{url}\n"), &Link { url: url.clone(), expires: login.expires })?;
-        output::note(advice(http, login.tls, role.as_str(), &options.config.data_dir_flag()));
+        output::note(advice(http, &gateway, role.as_str(), &options.config.data_dir_flag()));
+        if let Some(local) = &gateway.local {
+            output::note(format_args!(
+                "On the gateway's own machine, it also works with {local} instead of {gateway}."
+            ));
+        }
         if login.lacks_passphrase {
             output::note(
                 "The CA key has a passphrase, so API keys that this login creates end with it. For lasting ones, add \
@@ -107,12 +116,12 @@ impl LoginArgs {
     }
 }
 
-/// Requests a login code from the member at the first address: that of `--connect`, or the local one.
+/// Requests a login code and the gateway's URL from the member at the first address: that of `--connect`, or the local one.
 async fn create(
     client: &Client,
     options: &ConnectOptions,
     params: &LoginRequest,
-) -> Result<LoginResponse, Failure> {
+) -> Result<(LoginResponse, Option<GatewayUrl>), Failure> {
     let list = members(client).await?;
     let named: Vec<_> =
         options.addresses.iter().take(1).flat_map(|text| text.to_socket_addrs()).flatten().collect();
@@ -124,7 +133,9 @@ async fn create(
         .iter()
         .find(|row| row.state == Standing::Alive.as_str() && named.contains(&row.address))
         .map_or(local, |row| row.node);
-    client.ask_member(member, roles::LOGIN_CREATE, params).await.map_err(|error| not_created(&error))
+    let login =
+        client.ask_member(member, roles::LOGIN_CREATE, params).await.map_err(|error| not_created(&error))?;
+    Ok((login, gateway_url::of_member(client, member).await))
 }
 
 fn not_created(error: &AskError) -> Failure {
@@ -137,16 +148,7 @@ fn not_created(error: &AskError) -> Failure {
     }
 }
 
-fn base_url(http: SocketAddr, tls: Tls) -> String {
-    match tls {
-        Tls::Off => format!("http://{http}"),
-        // A certificate from a file is for a host name, and rarely for an IP address.
-        Tls::Files if !http.ip().is_loopback() => format!("https://{}:{}", host_name(), http.port()),
-        Tls::Cluster | Tls::Files => format!("https://{http}"),
-    }
-}
-
-fn advice(http: SocketAddr, tls: Tls, role: &str, data_dir_flag: &str) -> String {
+fn advice(http: SocketAddr, url: &GatewayUrl, role: &str, data_dir_flag: &str) -> String {
     let (minutes, hours) = (CODE_LIFETIME.as_secs() / 60, SESSION_LIFETIME.as_secs() / 3600);
     let article = if role == "viewer" { "a" } else { "an" };
     let mut lines = vec![format!(
@@ -160,18 +162,16 @@ fn advice(http: SocketAddr, tls: Tls, role: &str, data_dir_flag: &str) -> String
             host_name()
         ));
     }
-    match tls {
-        Tls::Off => lines.push(
-            "warning: there is no HTTPS, so anyone who can read the network's traffic can take over the login; set \
-             gateway.tls = \"cluster\""
+    if url.needs_ca {
+        lines.push(format!(
+            "The browser must trust the cluster's CA. Import its certificate: lineside certs ca{data_dir_flag} > lineside-ca.pem"
+        ));
+    } else if !url.is_https() && !http.ip().is_loopback() {
+        lines.push(
+            "warning: there is no HTTPS, so anyone who can read the network's traffic can take over the login; remove \
+             gateway.tls = \"off\""
                 .to_owned(),
-        ),
-        Tls::Cluster => {
-            lines.push(format!("The browser must trust the cluster's CA: lineside certs ca{data_dir_flag}"));
-        }
-        Tls::Files => {
-            lines.push("If the certificate is for another host name, put that into the link.".to_owned());
-        }
+        );
     }
     lines.join("\n")
 }
@@ -179,14 +179,15 @@ fn advice(http: SocketAddr, tls: Tls, role: &str, data_dir_flag: &str) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Tls;
 
     #[test]
     fn the_link_uses_https_if_enabled_and_warns_otherwise() {
         let http = "10.0.0.7:8080".parse().unwrap();
-        assert_eq!(base_url(http, Tls::Off), "http://10.0.0.7:8080");
-        assert_eq!(base_url(http, Tls::Cluster), "https://10.0.0.7:8080");
-        assert!(advice(http, Tls::Off, "operator", "").contains("warning: there is no HTTPS"));
-        let secure = advice(http, Tls::Cluster, "operator", "");
+        let url = |tls| GatewayUrl::of(&GatewayConfig { tls, ..GatewayConfig::default() }, http);
+        assert!(advice(http, &url(Tls::Off), "operator", "").contains("warning: there is no HTTPS"));
+        let secure = advice(http, &url(Tls::Auto), "operator", "");
+        assert!(secure.contains("lineside certs ca"), "{secure}");
         assert!(!secure.contains("warning") && !secure.contains("ssh"), "{secure}");
     }
 }

@@ -218,6 +218,8 @@ fn start(
         exit_with_parent,
         no_init,
         join,
+        // Anything but a terminal may be a log, which more people read than may add a machine.
+        first_token: std::io::IsTerminal::is_terminal(&std::io::stdout()),
         config_source,
         systemd: Arc::new(SystemdNotifier::from_environment()),
         log: log::control().map(|control| control as Arc<dyn LogControl>),

@@ -10,6 +10,7 @@ pub(crate) mod connect;
 pub(crate) mod demo;
 pub(crate) mod drain;
 pub(crate) mod explain;
+mod gateway_url;
 pub(crate) mod infer;
 pub(crate) mod isolated;
 pub(crate) mod jobs;

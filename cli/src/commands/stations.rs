@@ -120,7 +120,8 @@ impl StationsArgs {
     pub(crate) fn run(self) -> Outcome {
         match self.command {
             Some(StationsCommand::Trigger { name, part, recipe, common }) => {
-                let params = TriggerParams { station: name, part: part.map(Part::Text), recipe };
+                let params =
+                    TriggerParams { station: name, part: part.map(Part::Text), recipe, client: None };
                 common.run(async |client, gateway, format| inspect(client, gateway, &params, format).await)
             }
             Some(StationsCommand::Switch { name, to, force, common }) => {

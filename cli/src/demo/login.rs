@@ -1,5 +1,7 @@
 //! Logs in at the demo's gateway, since reading records needs a login.
 
+use std::io::IsTerminal as _;
+
 use anyhow::{Context as _, ensure};
 use lineside_certs::{AccessRole, roles};
 use lineside_client::Client;
@@ -7,12 +9,16 @@ use lineside_gateway::{LoginRequest, LoginResponse};
 use lineside_lab::{Http, LocalCluster};
 use serde_json::{Value, json};
 
-use super::home::GATEWAY;
+use super::{home::GATEWAY, report::quoted};
 
-/// Returns a single-use login link for a browser.
-pub(super) async fn link(cluster: &LocalCluster) -> anyhow::Result<String> {
-    let (_, http) = cluster.gateway_addresses(GATEWAY)?;
-    Ok(format!("http://{http}/#code={}", code(cluster).await?))
+/// Says how to log in: on a terminal with a single-use link, and in what may be a log with the command that prints one.
+pub(super) async fn hint(cluster: &LocalCluster) -> anyhow::Result<String> {
+    let (gateway, http) = cluster.gateway_addresses(GATEWAY)?;
+    if std::io::stderr().is_terminal() {
+        return Ok(format!("once at http://{http}/#code={}", code(cluster).await?));
+    }
+    let (program, admin) = (quoted(cluster.program()), quoted(&cluster.home().admin()));
+    Ok(format!("with: {program} login --identity {admin} --connect {gateway}"))
 }
 
 /// Logs in as a browser does, and returns the API key.

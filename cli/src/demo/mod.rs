@@ -253,11 +253,9 @@ async fn run_until_signal(
     stop: &mut Stop,
     progress: &mut Progress,
 ) {
-    // The link is not in the report, since a script may store that.
-    match login::link(cluster).await {
-        Ok(link) => {
-            progress
-                .stage(format_args!("parts keep coming until Ctrl-C; to see them, log in once at {link}"));
+    match login::hint(cluster).await {
+        Ok(hint) => {
+            progress.stage(format_args!("parts keep coming until Ctrl-C; to see them, log in {hint}"));
         }
         Err(error) => progress.stage(format_args!("there is no login link: {error:#}")),
     }

@@ -64,6 +64,14 @@ pub fn https_certificate(validity: Range<u64>, is_from_files: bool, now: u64) ->
     Some(member_diagnostic(severity, subject::HTTPS_CERTIFICATE, message))
 }
 
+/// Reports a gateway that still waits for its first HTTPS certificate.
+#[must_use]
+pub fn no_https_certificate() -> Diagnostic {
+    let message = "it has no HTTPS certificate, so only plain HTTP works: start a CA host, with the passphrase if its \
+                   key has one";
+    member_diagnostic(Severity::Warning, subject::HTTPS_CERTIFICATE, message.to_owned())
+}
+
 /// Reports the certificate of the CA that issues.
 #[must_use]
 pub fn ca_certificate(expires: u64, now: u64) -> Option<Diagnostic> {

@@ -61,7 +61,7 @@ pub(crate) const INCOMING_BYTES_TOTAL_MAX: u64 = 16 << 20;
 pub(crate) const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
 /// A stream's flow-control window. It covers a LAN's bandwidth-delay product.
-const STREAM_WINDOW: u32 = 4 << 20;
+pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 
 /// The stream window for model transfers. A sender is at most this far ahead of its reader, which can thus pace it.
 const PACED_STREAM_WINDOW: u32 = 128 << 10;

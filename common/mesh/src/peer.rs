@@ -323,11 +323,6 @@ impl Peer {
         self.config.listen.is_some()
     }
 
-    /// Returns whether the peer is a program on this machine, and not a member.
-    pub(crate) fn is_local_command(&self) -> bool {
-        !self.is_member() && !is_remote(&self.connection)
-    }
-
     /// Stores the peer's first greeting. Returns `false` if there already is one.
     pub(crate) fn set_greeting(&self, greeting: Greeting) -> bool {
         self.greeting.set(greeting).is_ok()
@@ -562,7 +557,8 @@ impl Peer {
     }
 }
 
-/// Returns whether the peer is on another machine, as far as the addresses tell.
+/// Returns whether the peer is on another machine, as far as the addresses tell. No permission may rest on this: a
+/// port forwarder gives its packets this machine's address.
 fn is_remote(connection: &Connection) -> bool {
     let remote = connection.remote_address().ip().to_canonical();
     !remote.is_loopback() && connection.local_ip().is_none_or(|local| local.to_canonical() != remote)

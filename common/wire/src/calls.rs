@@ -31,6 +31,9 @@ pub struct CallContext {
     /// The session id. All calls of a session go to the same node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
+    /// The client whose session this is, so that two clients can use the same id. A node accepts it only from a member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
+    pub session_owner: Vec<u8>,
     /// Calls with the same affinity key go to the same node while it has capacity, to reuse its caches. Unlike a
     /// session, this is only a hint: nothing is lost if another node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -39,6 +39,7 @@ mod payload;
 mod prediction;
 pub mod problem;
 mod renamed;
+mod request_client;
 mod rollout;
 mod sampling;
 #[cfg(feature = "schema")]
@@ -92,6 +93,7 @@ pub use part::{PART_BYTES_MAX, PART_HEADER, PART_PARAMETER};
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
 pub use prediction::{TaskOutput, fingerprint, score_report, task_kind};
 pub use problem::{Diagnostic, Severity};
+pub use request_client::RequestClient;
 pub use rollout::*;
 pub use sampling::{Sampling, whole};
 pub use service::{

@@ -5,6 +5,7 @@
 //! which always has the current values.
 
 pub mod network;
+pub mod origins;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -23,13 +24,15 @@ use network::Network;
 /// The default of [`GatewayConfig::chunked_deadline`].
 pub(crate) const CHUNKED_DEADLINE: Duration = Duration::from_secs(600);
 
-/// Whether HTTP and gRPC clients must authenticate.
+/// Which HTTP, WebSocket and gRPC clients need an API key or a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeysMode {
-    /// Clients without a cluster key are admitted. An invalid cluster key is rejected.
-    #[default]
+    /// None does.
     Optional,
-    /// Only clients with a valid key or certificate are admitted. Health checks and metrics stay public.
+    /// All but those on loopback.
+    #[default]
+    Remote,
+    /// All do.
     Required,
 }
 
@@ -51,10 +54,20 @@ pub enum ModelControl {
 pub enum Tls {
     /// HTTPS is disabled.
     Off,
+    /// Like [`Self::Cluster`], but the gateway also serves without a certificate, and at addresses that the CA does
+    /// not sign.
+    Auto,
     /// The cluster's CA issues the certificate.
     Cluster,
     /// The certificate and its key are read from files.
     Files,
+}
+
+impl Tls {
+    /// Whether the cluster's CA issues the certificate.
+    pub const fn is_from_cluster(self) -> bool {
+        matches!(self, Self::Auto | Self::Cluster)
+    }
 }
 
 /// How HTTP is served and calls are forwarded.
@@ -89,8 +102,10 @@ pub struct GatewayConfig {
     pub shared_memory: bool,
     /// Whether responses are compressed for clients that accept it.
     pub compression: bool,
-    /// Whether clients need a key.
+    /// Which clients need a key.
     pub keys: KeysMode,
+    /// Networks whose clients need no key, whatever `keys` says.
+    pub keyless_networks: Vec<Network>,
     /// Which callers may change models.
     pub model_control: ModelControl,
     /// How many recent images are kept with their verdicts, for callers whose keys allow `requests.get`; 0 keeps none.
@@ -199,7 +214,7 @@ impl Default for GatewayConfig {
         Self {
             http: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 8080)),
             grpc: None,
-            tls: Tls::Off,
+            tls: Tls::Auto,
             tls_certificate: None,
             tls_key: None,
             tls_only: false,
@@ -210,7 +225,8 @@ impl Default for GatewayConfig {
             allowed_origins: Vec::new(),
             shared_memory: false,
             compression: true,
-            keys: KeysMode::Optional,
+            keys: KeysMode::Remote,
+            keyless_networks: Vec::new(),
             model_control: ModelControl::Keys,
             recent: 0,
             traces: None,
@@ -274,6 +290,11 @@ impl GatewayConfig {
 
     pub fn set_model_rate(&mut self, rate: f64) {
         (self.model_rate_per_second, self.model_rate_fraction) = (rate as u32, rate.fract());
+    }
+
+    /// Whether the settings ask for HTTPS, so that the gateway is of no use without a certificate.
+    pub fn needs_https(&self) -> bool {
+        self.tls_only || matches!(self.tls, Tls::Cluster | Tls::Files)
     }
 
     /// Returns the virtual IP and its host name, if set. They are added to the names of the cluster's certificate.

@@ -280,6 +280,8 @@ impl<'a> Inference<'a> {
             context.priority = priority;
         }
         context.session = session.or(context.session);
+        context.session_owner =
+            context.session.as_ref().map(|_| self.caller.owner().as_bytes().to_vec()).unwrap_or_default();
         let deadline = self.deadline(timeout);
         if timeout.is_some() {
             self.envelope.timeout = timeout;

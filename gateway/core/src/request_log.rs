@@ -20,7 +20,7 @@ use crate::{
     gateway::{Gateway, shared::Shared},
     telemetry::{
         metrics::CLIENT_GONE,
-        recent::{ClientIds, RequestClient, RequestKind, RequestOutcome, RequestRecord, SLOW_MIN},
+        recent::{ClientIds, RequestKind, RequestOutcome, RequestRecord, SLOW_MIN},
         trace::RequestSpan,
     },
 };
@@ -117,7 +117,8 @@ impl LoggedRequest {
             }
             let other_ids = ids.besides(&id);
             RequestRecord {
-                client: caller.and_then(RequestClient::of),
+                client: caller.and_then(Caller::client),
+                owner: caller.map(Caller::owner).unwrap_or_default(),
                 limit,
                 other_ids,
                 ..RequestRecord::new(shared.now_ms(), (id, route, arrived), model, flight, outcome)
@@ -138,7 +139,7 @@ impl LoggedRequest {
 #[must_use]
 pub struct CountedCall {
     shared: Arc<Shared>,
-    who: Who,
+    who: Option<Who>,
     /// `None` if the call is counted elsewhere.
     result: Option<RequestResult>,
 }
@@ -146,13 +147,13 @@ pub struct CountedCall {
 impl CountedCall {
     /// Begins a call. Its `caller` is `None` if it is not authenticated.
     pub fn new(shared: &Arc<Shared>, caller: Option<&Caller>) -> Self {
-        let who = caller.map_or(Who::Anonymous, |caller| caller.who.clone());
+        let who = caller.map(|caller| caller.who.clone());
         Self { shared: Arc::clone(shared), who, result: Some(RequestResult::Failed) }
     }
 
     /// Sets the caller, once it is authenticated.
     pub fn set_caller(&mut self, caller: &Caller) {
-        self.who = caller.who.clone();
+        self.who = Some(caller.who.clone());
     }
 
     pub fn end(mut self, outcome: &RequestOutcome<'_>) {
@@ -173,7 +174,7 @@ impl CountedCall {
 impl Drop for CountedCall {
     fn drop(&mut self) {
         if let Some(result) = self.result {
-            self.shared.metrics.keys.count(&self.shared.auth, Some(&self.who), result);
+            self.shared.metrics.keys.count(&self.shared.auth, self.who.as_ref(), result);
         }
     }
 }

@@ -6,6 +6,7 @@ mod compat;
 pub mod compression;
 pub mod explain;
 pub mod headers;
+pub mod host;
 pub mod placeholder;
 pub mod proxies;
 pub mod query;

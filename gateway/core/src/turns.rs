@@ -5,21 +5,15 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
-    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use http::HeaderMap;
 use lineside_jobs::Owner;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use crate::admission::{
-    auth::{Caller, Who},
-    limit::address_key,
-};
+use crate::admission::{auth::Caller, limit::address_key};
 
 /// Maximum total size of all turns, in bytes. Clients store by default, so a small board must be able to spare it.
 const BYTES_MAX: usize = 64 << 20;
@@ -48,40 +42,27 @@ impl Turn {
 }
 
 /// The caller of a turn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TurnOwner(Identity);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Identity {
-    Verified(Owner),
-    /// `name` is the hash of an API key that the cluster did not issue. It only distinguishes the programs at one
-    /// address, since unrelated machines send the same placeholder.
-    Anonymous {
-        address: IpAddr,
-        name: Option<u64>,
-    },
+#[derive(Clone, Copy, Debug)]
+pub struct TurnOwner {
+    owner: Owner,
+    /// The [`address_key`] of a caller without a key, which can invent any number of names and of IPv6 addresses.
+    network: Option<u128>,
 }
 
 /// Identifies a share of the store. Eviction takes from the largest share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct ShareKey {
-    owner: Owner,
-    /// The [`address_key`] of an anonymous caller, which can invent any number of names and of IPv6 addresses.
+    /// A verified owner, or else a network.
+    owner: Option<Owner>,
     network: Option<u128>,
     /// Each response copies its conversation. Those copies must not displace the small items of an application's other users.
     is_item: bool,
 }
 
 impl TurnOwner {
-    pub fn of(caller: &Caller, headers: &HeaderMap) -> Self {
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        Self(match caller.who {
-            Who::Anonymous => Identity::Anonymous {
-                address: caller.address.to_canonical(),
-                name: caller.unverified_name(headers).map(|name| hasher.hash_one(name)),
-            },
-            Who::Key(_) | Who::Certificate(_) | Who::Internal { .. } => Identity::Verified(caller.owner()),
-        })
+    pub fn of(caller: &Caller) -> Self {
+        let owner = caller.owner();
+        Self { owner, network: (!owner.is_verified()).then(|| address_key(caller.address)) }
     }
 }
 
@@ -126,7 +107,7 @@ impl Turns {
     /// Returns a turn of this caller, and marks it as used. Another caller's turn is treated as unknown.
     pub fn get(&self, owner: TurnOwner, id: &str, now: Instant) -> Option<Arc<Turn>> {
         let mut store = self.lock();
-        store.entries.get(id).filter(|entry| entry.owner == owner && entry.is_fresh(now))?;
+        store.entries.get(id).filter(|entry| entry.owner.owner == owner.owner && entry.is_fresh(now))?;
         let entry = store.remove(id)?;
         let turn = Arc::clone(&entry.turn);
         store.add(id.to_owned(), Entry { used: now, ..entry });
@@ -154,10 +135,8 @@ impl Entry {
     }
 
     fn share(&self) -> ShareKey {
-        let (owner, network) = match self.owner.0 {
-            Identity::Verified(owner) => (owner, None),
-            Identity::Anonymous { address, .. } => (Owner::Anybody, Some(address_key(address))),
-        };
+        let TurnOwner { owner, network } = self.owner;
+        let owner = network.is_none().then_some(owner);
         ShareKey { owner, network, is_item: self.turn.items.len() == 1 }
     }
 }
@@ -187,20 +166,28 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{IpAddr, Ipv4Addr};
+
+    use http::HeaderMap;
 
     use super::*;
+    use crate::{
+        admission::auth::{Origin, Who},
+        config::{GatewayConfig, KeysMode},
+        gateway::shared::Shared,
+        transport::headers::API_KEY,
+    };
 
     const SECOND: Duration = Duration::from_secs(1);
 
     fn anonymous(host: u8, name: Option<u64>) -> TurnOwner {
-        let mut caller = Caller::internal(Who::Anonymous);
-        caller.address = Ipv4Addr::new(127, 0, 0, host).into();
-        let mut headers = HeaderMap::new();
-        if let Some(name) = name {
-            headers.insert("x-api-key", name.into());
-        }
-        TurnOwner::of(&caller, &headers)
+        anonymous_at(Ipv4Addr::new(127, 0, 0, host).into(), name)
+    }
+
+    fn anonymous_at(address: IpAddr, name: Option<u64>) -> TurnOwner {
+        let shared = Shared::new(GatewayConfig { keys: KeysMode::Optional, ..GatewayConfig::default() });
+        let headers = HeaderMap::from_iter(name.map(|name| (API_KEY, name.into())));
+        TurnOwner::of(&shared.auth.caller(&Origin { address, certificate: None }, &headers).unwrap())
     }
 
     fn turn(bytes: usize) -> Turn {
@@ -213,14 +200,14 @@ mod tests {
         let (turns, now) = (Turns::default(), Instant::now());
         turns.insert(anonymous(1, None), "plain".to_owned(), turn(1), now);
         turns.insert(anonymous(1, Some(7)), "named".to_owned(), turn(1), now);
-        let job = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
+        let job = Caller::internal(Who::Internal { owner: Owner::Loopback, is_operator: false });
         for (reader, expected) in [
             (anonymous(1, None), [true, false]),
             (anonymous(2, None), [false, false]),
             (anonymous(1, Some(7)), [false, true]),
             (anonymous(2, Some(7)), [false, false]),
             (anonymous(1, Some(8)), [false, false]),
-            (TurnOwner::of(&job, &HeaderMap::new()), [false, false]),
+            (TurnOwner::of(&job), [true, false]),
         ] {
             assert_eq!(
                 ["plain", "named"].map(|id| turns.get(reader, id, now).is_some()),
@@ -281,8 +268,8 @@ mod tests {
     #[test]
     fn the_ipv6_addresses_of_one_network_have_one_share_and_do_not_read_each_others_turns() {
         let (turns, now) = (Turns::default(), Instant::now());
-        let [first, second] = ["fd00::1", "fd00::2"]
-            .map(|address| TurnOwner(Identity::Anonymous { address: address.parse().unwrap(), name: None }));
+        let [first, second] =
+            ["fd00::1", "fd00::2"].map(|address| anonymous_at(address.parse().unwrap(), None));
         turns.insert(first, "first".to_owned(), turn(1), now);
         turns.insert(second, "second".to_owned(), turn(1), now);
         assert!(turns.get(second, "first", now).is_none());

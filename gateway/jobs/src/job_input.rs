@@ -299,6 +299,6 @@ pub(crate) fn image(
 /// Builds the job for one request of a batch.
 pub(crate) fn batch_job(scope: &Scope, url: &str, body: &RawValue) -> Result<NewJob, Rejection> {
     let JobSpec { model, version, request, priority, .. } = by_path(scope, url, Some(body))?;
-    let (request, priority) = (scope.with_egress(request), priority.unwrap_or_default());
+    let (request, priority) = (scope.with_caller(request), priority.unwrap_or_default());
     Ok(NewJob { owner: scope.caller.owner(), model, version, request, priority, ..NewJob::default() })
 }

@@ -259,7 +259,9 @@ impl Work for JobRuns {
                         return Outcome::Crowded { retry_after: None };
                     }
                 },
-                Owner::Anybody | Owner::Certificate(_) => Who::Internal { owner, is_operator: false },
+                Owner::Loopback | Owner::Keyless(_) | Owner::Certificate(_) => {
+                    Who::Internal { owner, is_operator: false }
+                }
             };
             let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
             let identity = || ServedModels(&gateway).identity(&model);

@@ -56,9 +56,9 @@ impl Scope {
         Ok((name.to_owned(), version.map(ToOwned::to_owned)))
     }
 
-    /// Records in a request whether it may leave the cluster. Its API key is checked again when it runs.
-    pub(crate) fn with_egress(&self, mut request: Request) -> Request {
-        request.headers.extend(self.caller.egress().stored());
+    /// Records in a request where it came from, and whether it may leave the cluster. Its API key is checked again when it runs.
+    pub(crate) fn with_caller(&self, mut request: Request) -> Request {
+        request.headers.extend(self.caller.stored_headers());
         request
     }
 

@@ -238,7 +238,7 @@ fn record(jobs: &Jobs, notice: &Notice, delivery: Delivery) -> Option<Duration> 
         is_given_up,
         "a webhook was not delivered"
     );
-    let failure = Failure { url, job: &job, reason: &reason, attempt: *attempt, is_rejection, backoff };
+    let failure = Failure { url, reason: &reason, attempt: *attempt, is_rejection, backoff };
     jobs.webhook_failures().failed(failure, Instant::now());
     backoff
 }
@@ -367,7 +367,7 @@ mod tests {
             owner_secret,
             "the same after a restart"
         );
-        assert_ne!(secret.of(Owner::Anybody), owner_secret);
+        assert_ne!(secret.of(Owner::Loopback), owner_secret);
         let raw = BASE64.decode(owner_secret.strip_prefix("whsec_").expect("the mark")).expect("base64");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &raw);
         let signature = secret.sign(owner, "msg_1", 7, "{}");

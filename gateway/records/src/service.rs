@@ -112,7 +112,7 @@ impl RecordService {
     fn scope(&self) -> Option<Vec<String>> {
         match &self.caller.who {
             Who::Key(key) if self.caller.is_scoped() => Some(key.models.clone()),
-            Who::Key(_) | Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
+            Who::Key(_) | Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => None,
         }
     }
 

@@ -24,7 +24,7 @@ use lineside_gateway_core::{
     gateway::{described, shared::Shared},
     inference::TaskRoute,
     routing::report::{CHECK_TIMEOUT, CheckParams, CheckResult, UpstreamReport},
-    telemetry::recent::{KeptImage, RequestClient, RequestRecord},
+    telemetry::recent::{KeptImage, RequestRecord},
 };
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_wire::{
@@ -206,7 +206,7 @@ impl RpcResult {
             }
             Self::Requests(lists) => {
                 let sees_all = shared.auth.sees_clients(caller);
-                let own_id = RequestClient::of(caller).and_then(|client| client.id);
+                let own = caller.owner();
                 for list in [&mut lists.requests, &mut lists.errors] {
                     // A request that failed before its model was known may have been for any.
                     list.retain(|one| {
@@ -215,7 +215,11 @@ impl RpcResult {
                     for one in list.iter_mut().filter(|_| !sees_all) {
                         // An error message can quote the request.
                         one.message = None;
-                        one.client.take_if(|client| own_id.is_none() || client.id != own_id);
+                        // A client chooses its ids, and may put a part number into them.
+                        if one.client.is_some() && one.owner != own {
+                            (one.id, one.other_ids) = Default::default();
+                        }
+                        one.client.take_if(|_| one.owner != own || !own.is_verified());
                     }
                 }
             }

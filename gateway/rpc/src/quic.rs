@@ -109,7 +109,7 @@ impl GatewayRpc {
         let id = format!("{name}/{}", new_request_id().to_str().unwrap_or_default());
         let mut logged = LoggedRequest::new(id.clone(), endpoints::STATION, now);
         logged.is_for(model);
-        let caller = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
+        let caller = Caller::internal(Who::Internal { owner: Owner::Loopback, is_operator: false });
         let timeout = deadline.saturating_duration_since(now);
         let envelope = Envelope { has_permit: true, is_line, ..Envelope::new(now, Some(timeout)) };
         let (inference, version) =

@@ -15,7 +15,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     transport::{headers, query::query_pairs, response::HttpResponse},
 };
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Fault, FaultCode, RequestClient};
 use prometheus_client::registry::Registry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -135,6 +135,9 @@ pub struct TriggerParams {
     pub part: Option<Part>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipe: Option<u16>,
+    /// Who triggers. The gateway sets it, never the caller.
+    #[serde(skip)]
+    pub client: Option<RequestClient>,
 }
 
 /// The params of `stations.switch`.
@@ -234,7 +237,7 @@ pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParam
         would_leave.store(leaves, Relaxed);
         caller.sees_model(model) && !leaves
     };
-    let outcome = stations.trigger(params, &may_trigger).await;
+    let outcome = stations.trigger(TriggerParams { client: caller.client(), ..params }, &may_trigger).await;
     if would_leave.into_inner() {
         return Err(invalid(
             "local_only is not supported for a station whose model has a route to an upstream",
@@ -356,8 +359,9 @@ pub fn answer_trigger<'a>(
         })?;
         let part = request_part(part, ctx.head.uri.query().unwrap_or_default(), &ctx.head.headers)?;
         let _permit = ctx.enter()?;
-        let result =
-            trigger(shard, ctx.caller, TriggerParams { station, part, recipe }).await.map_err(rejection)?;
+        let result = trigger(shard, ctx.caller, TriggerParams { station, part, recipe, client: None })
+            .await
+            .map_err(rejection)?;
         Ok(HttpResponse::json(StatusCode::OK, &result))
     })
 }

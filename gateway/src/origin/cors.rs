@@ -3,9 +3,7 @@
 //! Credentials are never allowed: a page sends its API key in a header, and gets nothing from the browser's certificates.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
-use lineside_gateway_core::transport::response::HttpResponse;
-
-use super::pattern::is_listed;
+use lineside_gateway_core::{config::origins::is_listed, transport::response::HttpResponse};
 
 /// Chromium's Private Network Access headers, which let a public page reach a private address.
 const REQUEST_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-request-private-network");

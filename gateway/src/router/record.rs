@@ -2,12 +2,13 @@
 
 use http::{StatusCode, request::Parts};
 use lineside_gateway_core::{
+    admission::auth::Caller,
     endpoints,
     errors::Rejection,
     flight::Flight,
     telemetry::{
         metrics::CLIENT_GONE,
-        recent::{RequestClient, RequestOutcome, RequestRecord},
+        recent::{RequestOutcome, RequestRecord},
     },
     transport::{response::HttpResponse, upload::UploadTimes},
 };
@@ -86,7 +87,8 @@ impl Exchange<'_> {
             flight,
             summary,
         );
-        record.client = self.caller.as_ref().and_then(RequestClient::of);
+        record.client = self.caller.as_ref().and_then(Caller::client);
+        record.owner = self.caller.as_ref().map(Caller::owner).unwrap_or_default();
         record.other_ids = self.ids.besides(&record.id);
         record
     }

@@ -39,7 +39,7 @@ const PIECES_IN_FLIGHT_MAX: usize = 4;
 pub(crate) struct Open {
     /// The member responsible for running the job.
     pub(crate) holder: NodeId,
-    created_at: UnixMs,
+    pub(crate) created_at: UnixMs,
     owner: Vec<u8>,
     model: String,
     version: Option<String>,

@@ -175,7 +175,7 @@ impl SqliteStore {
         job: NewJob,
         created_at: UnixMs,
     ) -> Result<JobId, StoreError> {
-        let number = if known_as.member == self.member { known_as.number } else { self.number(created_at) };
+        let number = if known_as.member == self.member { known_as.number } else { self.number(None) };
         let id = JobId { member: self.member, number };
         let known_as = (known_as != id).then_some(known_as);
         let copied = Copied { copy: CopyState::Take, copies: 0, known_as };

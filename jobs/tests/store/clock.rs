@@ -23,7 +23,7 @@ async fn results_files_deadlines_retries_and_webhooks_move_with_a_correction() {
         shelf.end(&claim, Ended::Again { reason: String::new(), at: START + 1 }, START).await.unwrap();
         let planned = NewJob { scheduled_at: Some(START + 3 * DAY), ..job("press") };
         let planned = store.submit(planned, START).await.unwrap().id;
-        let file = NewDocument { expires_at: START + DAY, ..document(Kind::File, Owner::Anybody, vec![1]) };
+        let file = NewDocument { expires_at: START + DAY, ..document(Kind::File, Owner::Loopback, vec![1]) };
         let file = store.keep(file, START).await.unwrap().id;
 
         store.shift(now.cast_signed() - START.cast_signed(), now).await.unwrap();

@@ -64,9 +64,9 @@ async fn the_same_key_names_the_same_job_and_another_request_under_it_is_refused
         job.owner = owner;
         job
     };
-    let first = shelf.submit(named(b"a", Owner::Anybody)).await;
-    assert_eq!(shelf.submit(named(b"a", Owner::Anybody)).await.id, first.id);
-    let refused = shelf.store.submit(named(b"b", Owner::Anybody), 0).await;
+    let first = shelf.submit(named(b"a", Owner::Loopback)).await;
+    assert_eq!(shelf.submit(named(b"a", Owner::Loopback)).await.id, first.id);
+    let refused = shelf.store.submit(named(b"b", Owner::Loopback), 0).await;
     assert_eq!(refused, Err(StoreError::KeyReused(first.id)));
     // Idempotency keys are scoped to their owner.
     assert_ne!(shelf.submit(named(b"b", Owner::Key([1; 8]))).await.id, first.id);
@@ -154,7 +154,7 @@ async fn a_revoked_key_has_nothing_waiting_any_more() {
     };
     let theirs = shelf.submit(own(Owner::Key([7; 8]))).await;
     let other = shelf.submit(own(Owner::Key([8; 8]))).await;
-    let anonymous = shelf.submit(own(Owner::Anybody)).await;
+    let anonymous = shelf.submit(own(Owner::Loopback)).await;
     assert_eq!(shelf.store.cancel_all(Owner::Key([7; 8]), 1).await.unwrap(), 1);
     let states = [
         shelf.get(theirs.id).await.status,
@@ -171,12 +171,12 @@ async fn a_list_has_the_latest_first_and_goes_on_where_it_stopped() {
     let shelf = Shelf::new();
     let own = |owner| NewJob { owner, ..job("press") };
     let mut ids = Vec::new();
-    for (at, owner) in [(1, Owner::Key([8; 8])), (2, Owner::Anybody), (3, Owner::Anybody)] {
+    for (at, owner) in [(1, Owner::Key([8; 8])), (2, Owner::Loopback), (3, Owner::Loopback)] {
         ids.push(shelf.store.submit(own(owner), at).await.unwrap());
     }
     let page = |owner| Page { owner, count: 10, ..Page::default() };
     assert_eq!(shelf.list(page(Some(Owner::Key([8; 8])))).await, [ids[0].id]);
-    assert_eq!(shelf.list(page(Some(Owner::Anybody))).await, [ids[2].id, ids[1].id]);
+    assert_eq!(shelf.list(page(Some(Owner::Loopback))).await, [ids[2].id, ids[1].id]);
     assert_eq!(shelf.list(Page { count: 2, ..page(None) }).await, [ids[2].id, ids[1].id]);
     assert_eq!(shelf.list(Page { only: &[Status::Running, Status::Failed], ..page(None) }).await, []);
     let behind = Some(Position::of(&ids[1]));
@@ -322,13 +322,13 @@ async fn who_goes_away_while_its_request_is_stored_leaves_no_file_behind() {
 async fn files_are_listed_the_latest_first_and_deleted_when_their_owner_says_so() {
     let shelf = Shelf::new();
     let mut files = Vec::new();
-    for (at, owner) in [(1, Owner::Anybody), (2, Owner::Anybody), (3, Owner::Key([8; 8]))] {
+    for (at, owner) in [(1, Owner::Loopback), (2, Owner::Loopback), (3, Owner::Key([8; 8]))] {
         let file = shelf.store.keep(document(Kind::File, owner, vec![1; 100_000]), at).await.unwrap();
         files.push(file);
     }
     let page = |owner, behind| Page { owner, behind, count: 10, ..Page::default() };
     let listed = async |page| shelf.store.documents(Kind::File, page).await.unwrap();
-    assert_eq!(listed(page(Some(Owner::Anybody), None)).await, [files[1].clone(), files[0].clone()]);
+    assert_eq!(listed(page(Some(Owner::Loopback), None)).await, [files[1].clone(), files[0].clone()]);
     let behind = Some(Position::new(2, files[1].id));
     assert_eq!(listed(page(None, behind)).await, [files[0].clone()]);
 
@@ -349,7 +349,7 @@ async fn the_answers_of_a_batch_are_kept_until_all_of_it_is_done() {
     let shelf = Shelf::new();
     shelf.submit(batch_job("a")).await;
     shelf.submit(batch_job("b")).await;
-    let batch = document(Kind::Batch, Owner::Anybody, Vec::new());
+    let batch = document(Kind::Batch, Owner::Loopback, Vec::new());
     let batch = shelf.store.keep(lineside_jobs::NewDocument { number: Some(7), ..batch }, 0).await.unwrap();
     let early = shelf.claim("press", 0).await.unwrap();
     shelf.end(&early, Ended::Succeeded(answer(b"a")), 0).await.unwrap();
@@ -391,7 +391,7 @@ async fn who_was_away_is_told_what_changed_meanwhile() {
     let first = shelf.submit(job("press")).await;
     let second = shelf.submit(theirs).await;
     let running = shelf.claim("press", 1).await.unwrap().job;
-    let (changed, now) = shelf.store.changed(Some(Owner::Anybody), Some(seen)).await.unwrap();
+    let (changed, now) = shelf.store.changed(Some(Owner::Loopback), Some(seen)).await.unwrap();
     let changed: Vec<_> = changed.iter().map(|job| (job.id, job.status)).collect();
     assert_eq!(changed, [(first.id, Status::Waiting), (running.id, Status::Running)]);
     assert!(second.change < now);

@@ -45,8 +45,8 @@ const CONCURRENCY_RANGE: RangeInclusive<usize> = 1..=65_536;
 /// The range of idle connection timeouts. Below a second, a connection closes before a client can reuse it.
 const KEEP_ALIVE_RANGE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
 
-/// The maximum number of trusted proxies. Each request is compared with all of them.
-const PROXIES_MAX: usize = 64;
+/// The maximum number of networks in a list. Each request is compared with all of them.
+const NETWORKS_MAX: usize = 64;
 
 /// The maximum number of allowed origins. Each browser request is compared with all of them.
 const ORIGINS_MAX: usize = 64;
@@ -326,9 +326,10 @@ to this node by hand always stay."
     "TCP address for HTTP and gRPC. Use \"127.0.0.1:8080\" for local clients only. Flag: `--http`."
     gateway.grpc: "an IP address with a port, for example \"0.0.0.0:8001\", or \"none\"" as OrNone;
     "An additional TCP address for gRPC only. Triton's clients expect port 8001."
-    gateway.tls: "\"off\", \"cluster\" or \"files\"";
-    "Source of the HTTPS certificate: the cluster's CA, or `tls_certificate` and `tls_key`. HTTPS uses
-the same ports as HTTP. See docs/operations/https.md."
+    gateway.tls: "\"auto\", \"cluster\", \"files\" or \"off\"";
+    "Source of the HTTPS certificate: the cluster's CA, or `tls_certificate` and `tls_key`. \"auto\" is
+\"cluster\", but takes a virtual IP also without a certificate. HTTPS uses the same ports as HTTP. See
+docs/operations/https.md."
     gateway.tls_certificate: live "the path of a file with certificates (PEM), or \"none\"" as OrNone;
     "With \"files\", the certificate chain. A changed pair of files is in use within seconds, unless it is
 invalid."
@@ -338,26 +339,30 @@ invalid."
     "Reject plain HTTP."
     gateway.tls_names: live "a list of 1 to 16 private IP addresses and names below .local, .lan, .home.arpa, .home, .corp or .intranet, or \"auto\"",
         if |names: &Option<Vec<String>>| names.as_ref().is_none_or(|names| is_web_names(names));
-    "With \"cluster\", the names and addresses in the certificate. \"auto\" is `HOST.local`, localhost,
+    "The names and addresses in the cluster's certificate. \"auto\" is `HOST.local`, localhost,
 loopback and the advertised address."
     gateway.virtual_ip: "an IP address that no machine has as its own, or \"none\"" as OrNone,
         if |ip: &Option<IpAddr>| ip.is_none_or(|ip| !ip.is_unspecified() && !ip.is_multicast());
-    "The address that keepalived moves between the gateways. With \"cluster\", the certificate names it too.
+    "The address that keepalived moves between the gateways. The cluster's certificate names it too.
 See docs/operations/virtual-ip.md."
     gateway.virtual_ip_name: live "a name that `tls_names` allows, or \"none\"" as OrNone,
         if |name: &Option<String>| name.as_ref().is_none_or(|name| matches!(name.parse::<WebName>(), Ok(WebName::Dns(_))));
-    "With \"cluster\", the host name of that address, which the certificate names too."
+    "The host name of that address, which the cluster's certificate names too."
     gateway.trusted_proxies: live "a list of at most 64 IP addresses and networks, for example [\"10.0.0.7\", \"10.1.0.0/16\"]",
-        if |proxies: &Vec<Network>| proxies.len() <= PROXIES_MAX;
+        if |proxies: &Vec<Network>| proxies.len() <= NETWORKS_MAX;
     "Proxies whose `X-Forwarded-For` is trusted. They can claim any client address."
     gateway.allowed_origins: live "a list of at most 64 hosts or origins, for example [\"panel.example.com\", \"http://localhost:3000\", \"vscode-webview://*\"]",
         if |origins: &Vec<String>| is_origins(origins);
-    "Origins whose web pages may send requests and read responses (CORS). See docs/operations/browsers.md."
+    "Origins whose web pages may send requests and read responses (CORS), and the gateway's public host
+names, for clients without a key. See docs/operations/browsers.md."
     gateway.compression: live "true or false";
     "Compress responses if the client accepts it. Costs CPU, and tensors shrink little."
-    gateway.keys: live "\"optional\" or \"required\"";
-    "Whether clients need an API key or a certificate. Health checks, metrics, `/docs` and
-`/openapi.json` never do. See docs/operations/api-keys.md#require-keys."
+    gateway.keys: live "\"remote\", \"required\" or \"optional\"";
+    "Which clients need an API key or a certificate: all but those on loopback, all, or none. Health checks,
+metrics, `/docs` and `/openapi.json` never do. See docs/operations/api-keys.md#who-needs-a-key."
+    gateway.keyless_networks: live "a list of at most 64 IP addresses and networks, for example [\"10.0.0.7\", \"10.1.0.0/16\"]",
+        if |networks: &Vec<Network>| networks.len() <= NETWORKS_MAX;
+    "Networks whose clients need no key, for devices that cannot send a header."
     gateway.model_control: live "\"keys\", \"open\" or \"off\"";
     "Who can change models and the log level: admins and keys with that method, every admitted client, or
 nobody."

@@ -469,16 +469,16 @@ impl Loader {
                     format!("gateway.tls is \"files\", and {key} names none"),
                     "name the files with certificate and key, or set gateway.tls to \"cluster\"",
                 ),
-                (Tls::Off | Tls::Cluster, true) => self.conflict(
+                (Tls::Off | Tls::Auto | Tls::Cluster, true) => self.conflict(
                     &[key],
                     "it is set, and only used where gateway.tls is \"files\"".to_owned(),
                     "set gateway.tls to \"files\", or leave the file out",
                 ),
-                (Tls::Files, true) | (Tls::Off | Tls::Cluster, false) => {}
+                (Tls::Files, true) | (Tls::Off | Tls::Auto | Tls::Cluster, false) => {}
             }
         }
-        if tls != Tls::Cluster && tls_names.is_some() {
-            let why = "it is set, and only used where gateway.tls is \"cluster\"".to_owned();
+        if !tls.is_from_cluster() && tls_names.is_some() {
+            let why = "it is set, and only used where gateway.tls is \"auto\" or \"cluster\"".to_owned();
             self.conflict(&["gateway.tls_names"], why, "set gateway.tls to \"cluster\", or leave it out");
         }
         if tls == Tls::Off && tls_only {
@@ -490,8 +490,8 @@ impl Loader {
 
     fn check_virtual_ip(&mut self) {
         let gateway = self.settings.config.gateway.clone();
-        if gateway.tls != Tls::Cluster && gateway.virtual_ip_name.is_some() {
-            let why = "it is set, and only used where gateway.tls is \"cluster\"".to_owned();
+        if !gateway.tls.is_from_cluster() && gateway.virtual_ip_name.is_some() {
+            let why = "it is set, and only used where gateway.tls is \"auto\" or \"cluster\"".to_owned();
             self.conflict(
                 &["gateway.virtual_ip_name"],
                 why,
@@ -504,7 +504,10 @@ impl Loader {
             self.conflict(&["gateway.tls_names"], why, "shorten the list");
         }
         let Some(ip) = gateway.virtual_ip else { return };
-        if gateway.tls == Tls::Cluster && ip.to_string().parse::<WebName>().is_err() {
+        if gateway.tls.is_from_cluster()
+            && gateway.needs_https()
+            && ip.to_string().parse::<WebName>().is_err()
+        {
             let why = format!("{ip} is a public address, which the cluster's CA does not sign");
             self.conflict(
                 &["gateway.virtual_ip"],

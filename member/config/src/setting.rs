@@ -465,8 +465,8 @@ words! {
     crate::settings::AccessLog { "off" = Off, "file" = File, "stdout" = Stdout }
     LogFormat { "auto" = Auto, "human" = Human, "json" = Json }
     Control { "watch" = Watch, "poll" = Poll, "explicit" = Explicit }
-    Tls { "off" = Off, "cluster" = Cluster, "files" = Files }
-    KeysMode { "optional" = Optional, "required" = Required }
+    Tls { "off" = Off, "auto" = Auto, "cluster" = Cluster, "files" = Files }
+    KeysMode { "optional" = Optional, "remote" = Remote, "required" = Required }
     ModelControl { "keys" = Keys, "open" = Open, "off" = Off }
     Finished { "keep" = Keep, "move" = Move }
     SaslMechanism { "auto" = Auto, "scram-sha-512" = ScramSha512, "scram-sha-256" = ScramSha256, "plain" = Plain }

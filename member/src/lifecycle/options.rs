@@ -22,6 +22,8 @@ pub struct RunOptions {
     pub no_init: bool,
     /// A token to join with, unless this machine is already a member.
     pub join: Option<Token>,
+    /// Creates a join token for a second machine, if this start creates the cluster.
+    pub first_token: bool,
     /// The source of the settings, for reloads.
     pub config_source: ConfigSource,
     /// Signals a shutdown that was requested by RPC.

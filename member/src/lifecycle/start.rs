@@ -131,7 +131,7 @@ fn assemble(
     let config = &settings.config;
     // Must run before the first start writes its state files.
     let shares = roles.node && models::shares(config);
-    let token = bootstrap.first_token();
+    let token = options.first_token.then(|| bootstrap.first_token()).flatten();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
     let ca = CaHandle::start(LocalCa { authority, problem }, &credentials, config)?;
     // After `lineside join`, the token's addresses are all that a machine knows of its cluster.

@@ -90,7 +90,7 @@ impl Fixture {
             is_line: request.is_line,
             arrived: self.now,
             deadline: self.now + ms(request.within),
-            sequence: request.sequence.map(Into::into),
+            sequence: request.sequence.map(SequenceId::named),
         };
         self.batcher.push(WaitingRequest { job: request.name, meta });
     }
@@ -329,11 +329,11 @@ fn a_sequence_runs_one_request_at_a_time_in_the_order_of_arrival() {
     assert_eq!(fixture.batcher.next_deadline(), Some(fixture.begun + ms(20)));
     assert_eq!((fixture.run(), fixture.run(), fixture.run()), ("b1".into(), "a1".into(), "c d".into()));
     assert_eq!((fixture.run(), fixture.batcher.len()), (String::new(), 1));
-    fixture.batcher.advance_sequence("b");
+    fixture.batcher.advance_sequence(&SequenceId::named("b"));
     assert_eq!(fixture.run(), "");
-    fixture.batcher.advance_sequence("a");
+    fixture.batcher.advance_sequence(&SequenceId::named("a"));
     assert_eq!(fixture.run(), "a2");
-    fixture.batcher.advance_sequence("a");
+    fixture.batcher.advance_sequence(&SequenceId::named("a"));
     fixture.push(request("a3").of("a"));
     assert_eq!(fixture.run(), "a3");
 }
@@ -349,7 +349,7 @@ fn a_request_that_is_taken_out_makes_way_for_the_next_of_its_sequence() {
     assert_eq!(out.into_iter().map(|request| request.job).collect::<Vec<_>>(), ["a1", "a3", "c"]);
     assert_eq!(fixture.batcher.len(), 3);
     assert_eq!((fixture.run(), fixture.run(), fixture.run()), ("a2".into(), "b".into(), String::new()));
-    fixture.batcher.advance_sequence("a");
+    fixture.batcher.advance_sequence(&SequenceId::named("a"));
     assert_eq!(fixture.run(), "a4");
 }
 
@@ -453,13 +453,13 @@ fn event() -> impl Strategy<Value = Event> {
 #[derive(Default)]
 struct Reference {
     waiting: BTreeMap<u32, RequestMeta>,
-    running: BTreeSet<Arc<str>>,
+    running: BTreeSet<Arc<SequenceId>>,
 }
 
 impl Reference {
     /// Returns the ready requests in scheduling order.
     fn order(&self, rules: &BatchRules) -> Vec<u32> {
-        let mut first_of: HashMap<Arc<str>, u32> = HashMap::new();
+        let mut first_of: HashMap<Arc<SequenceId>, u32> = HashMap::new();
         for (number, meta) in &self.waiting {
             if let Some(sequence) = &meta.sequence {
                 first_of.entry(Arc::clone(sequence)).or_insert(*number);
@@ -538,7 +538,7 @@ proptest! {
                 Event::Comes { rows, shape, priority, within, sequence } => {
                     let meta = RequestMeta {
                         rows, shape: shape.map(|shape| [shape].into()), priority, is_line: false, arrived: now,
-                        deadline: now + ms(within), sequence: sequence.map(|name| name.to_string().into()),
+                        deadline: now + ms(within), sequence: sequence.map(|name| SequenceId::named(&name.to_string())),
                     };
                     reference.waiting.insert(number, meta.clone());
                     batcher.push(WaitingRequest { job: number, meta });

@@ -18,7 +18,7 @@ fn waiting(job: u32, sequence: Option<&str>) -> WaitingRequest<u32> {
         is_line: false,
         arrived,
         deadline: arrived + 10 * PATIENCE,
-        sequence: sequence.map(Into::into),
+        sequence: sequence.map(SequenceId::named),
     };
     WaitingRequest { job, meta }
 }
@@ -116,17 +116,17 @@ fn the_end_of_a_sequences_run_wakes_a_session_that_is_idle() {
     (0..3).for_each(|job| push.try_send(waiting(job, Some("a"))).unwrap());
     let (go, first) = sessions.next();
     assert_eq!(first, [0]);
-    sessions.scheduler.advance_sequence("a");
+    sessions.scheduler.advance_sequence(&SequenceId::named("a"));
     let (also, second) = sessions.next();
     assert_eq!(second, [1]);
     go.send(()).unwrap();
     drop(push);
     // A closed scheduler still drains.
-    sessions.scheduler.advance_sequence("a");
+    sessions.scheduler.advance_sequence(&SequenceId::named("a"));
     let (go, third) = sessions.next();
     assert_eq!(third, [2]);
     [go, also].iter().for_each(|go| go.send(()).unwrap());
-    sessions.scheduler.advance_sequence("a");
+    sessions.scheduler.advance_sequence(&SequenceId::named("a"));
     sessions.end();
 }
 
@@ -146,7 +146,7 @@ async fn a_session_that_waits_for_a_sequence_does_not_compute() {
     // A closed channel is always ready, so waiting on it would spin.
     drop(push);
     until_idle("line-waits", 1).await;
-    scheduler.advance_sequence("a");
+    scheduler.advance_sequence(&SequenceId::named("a"));
     assert_eq!(other.join().unwrap(), 1);
 }
 

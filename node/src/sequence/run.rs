@@ -6,7 +6,7 @@ use lineside_node_tasks::{Request, check::TensorRequest};
 use lineside_wire::{Datatype, Executed, Fault, FaultCode, Tensor, bytes_tensor};
 use tokio::time::Instant;
 
-use super::{END, Feed, KeptSequence, STATE, STATES_BYTES_MAX, Sequences, fits};
+use super::{END, Feed, KeptSequence, STATE, STATES_BYTES_MAX, SequenceId, Sequences, fits};
 
 /// Maximum size of a caller-held state, including overhead. It travels with every request and response, and is decoded
 /// on the network thread at about two milliseconds per megabyte. The node must hold larger states.
@@ -19,7 +19,7 @@ const HANDLE_HEAD_BYTES: u64 = 64 + 256 * 80;
 #[derive(Debug)]
 pub(crate) struct SequenceRun<'a> {
     pub(super) sequences: &'a Sequences,
-    pub(super) id: Option<Arc<str>>,
+    pub(super) id: Option<Arc<SequenceId>>,
     pub(super) end: bool,
     pub(super) wants_state: bool,
     pub(super) states: Vec<Tensor>,

@@ -3,7 +3,7 @@
 //! Quotes do not stop a spreadsheet from running `=1+1`, or from reading `007` as 7 and `1-2` as a date. So such a
 //! text gets a leading apostrophe.
 
-use lineside_records::Record;
+use lineside_records::{InspectionRecord, Record};
 use lineside_util::text::one_line;
 use time::UtcDateTime;
 
@@ -43,7 +43,7 @@ const MONTHS: &str = "january february march april may june july august septembe
 const BOOLEANS: [&str; 4] = ["true", "false", "wahr", "falsch"];
 
 /// The columns that follow in a file of its own. An index of images has others there.
-const LAST_COLUMNS: [&str; 5] = ["reason", "step_versions", "recipe", "provider", "precision"];
+const LAST_COLUMNS: [&str; 6] = ["reason", "step_versions", "recipe", "provider", "precision", "client"];
 
 /// What separates the cells.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub fn header_with(more: &[&str], separator: Separator) -> String {
 
 /// One line. `verdict` and `label` are those of the correction, if there is one.
 #[must_use]
-pub fn row(record: &Record, separator: Separator) -> String {
+pub fn row(record: &InspectionRecord, separator: Separator) -> String {
     let list =
         |field| record.prediction.iter().filter_map(move |prediction| prediction[field].as_array()).flatten();
     let reasons: Vec<_> = list("reasons").filter_map(|reason| reason.as_str()).collect();
@@ -89,7 +89,8 @@ pub fn row(record: &Record, separator: Separator) -> String {
     let [provider, precision] =
         [&record.provider, &record.precision].map(|text| text.as_deref().unwrap_or_default());
     let steps = steps.collect::<Vec<_>>().join(" ");
-    row_with(record, &[&reasons.join(". "), &steps, &recipe, provider, precision], separator)
+    let client = record.details.client.as_ref().map(ToString::to_string).unwrap_or_default();
+    row_with(record, &[&reasons.join(". "), &steps, &recipe, provider, precision, &client], separator)
 }
 
 /// One line, with further texts at its end.
@@ -195,8 +196,8 @@ mod tests {
         let fields = json!({"verdict": "nok", "part": "7", "score": 0.8, "labels": labels,
                             "correction": correction("ok", None)});
         let expected = "2026-12-24T06:00:00.250Z,,7,ok,,0.8,welds,,nok,pore,anna,1970-01-01T00:00:00.001Z,,\
-                        41.2,no,press,019b5f2c3a10000000002a-ab12,,,,,\r\n";
-        assert_eq!(row(&record(fields), Separator::Comma), expected);
+                        41.2,no,press,019b5f2c3a10000000002a-ab12,,,,,,\r\n";
+        assert_eq!(row(&record(fields).into(), Separator::Comma), expected);
     }
 
     #[test]
@@ -204,6 +205,10 @@ mod tests {
         let steps = json!([{"model": "finder", "version": "2"}, {"model": "defects", "version": "11"}]);
         let prediction = json!({"reasons": ["step \"parts\": found 5, expected 6"], "steps": steps});
         let record = record(json!({"score": 0.8, "recipe": 3, "provider": "cpu", "prediction": prediction}));
+        let client =
+            serde_json::from_value(json!({"name": "=mes", "id": "1a", "address": "10.0.0.8"})).unwrap();
+        let mut record = InspectionRecord::from(record);
+        record.details.client = client;
         let file = header(Separator::Semicolon) + &row(&record, Separator::Semicolon);
         let cells = ::csv::ReaderBuilder::new()
             .delimiter(b';')
@@ -212,15 +217,22 @@ mod tests {
             .next()
             .unwrap()
             .unwrap();
-        let expected =
-            ["0,8", "41,2", "step \"parts\": found 5, expected 6", "finder=2 defects=11", "3", "cpu"];
-        assert_eq!([5, 13, 17, 18, 19, 20].map(|at| &cells[at]), expected);
+        let expected = [
+            "0,8",
+            "41,2",
+            "step \"parts\": found 5, expected 6",
+            "finder=2 defects=11",
+            "3",
+            "cpu",
+            "'=mes at 10.0.0.8",
+        ];
+        assert_eq!([5, 13, 17, 18, 19, 20, 22].map(|at| &cells[at]), expected);
     }
 
     proptest! {
         #[test]
         fn any_text_is_one_cell_and_no_formula(part in "[-=+@'\",; \t\r\n0-9aä]{0,12}") {
-            let file = header(Separator::Comma) + &row(&record(json!({"part": part})), Separator::Comma);
+            let file = header(Separator::Comma) + &row(&record(json!({"part": part})).into(), Separator::Comma);
             let rows: Vec<_> = ::csv::Reader::from_reader(file.as_bytes()).into_records().collect();
             prop_assert_eq!(rows.len(), 1);
             let cell = &rows[0].as_ref().unwrap()[2];

@@ -12,11 +12,17 @@ use crate::harness::{FAIL, LIMIT, PASS, TestStation, advance};
 async fn call_gets_its_result_and_a_second_call_is_rejected() {
     let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
     let handle = test.handle.clone();
-    assert_eq!(handle.trigger(Some("a\nb".to_owned()), None).await.unwrap_err(), TriggerError::InvalidPart);
-    let (result, image) = tokio::join!(handle.trigger(Some("A-1".to_owned()), None), async {
+    assert_eq!(
+        handle.trigger(Some("a\nb".to_owned()), None, None).await.unwrap_err(),
+        TriggerError::InvalidPart
+    );
+    let (result, image) = tokio::join!(handle.trigger(Some("A-1".to_owned()), None, None), async {
         let inference = test.inference().await;
         assert_eq!(inference.request.part.as_deref(), Some("A-1"));
-        assert_eq!(test.handle.trigger(Some("A-2".to_owned()), None).await.unwrap_err(), TriggerError::Busy);
+        assert_eq!(
+            test.handle.trigger(Some("A-2".to_owned()), None, None).await.unwrap_err(),
+            TriggerError::Busy
+        );
         let image = inference.request.image.clone();
         inference.respond(PASS);
         image
@@ -38,7 +44,7 @@ async fn running_part_finishes_with_the_old_settings_and_the_next_has_the_new_on
     let new = StationConfig { version: Some(4), pass: "good".to_owned(), ..StationConfig::clone(&old) };
     assert!(old.can_switch_to(&new));
     for (config, prediction) in [(&*old, PASS), (&new, r#"{"verdict": "good"}"#)] {
-        let (result, recipe) = tokio::join!(handle.trigger(None, None), async {
+        let (result, recipe) = tokio::join!(handle.trigger(None, None, None), async {
             let inference = test.inference().await;
             test.station.switch_to(new.clone());
             test.until(|status| status.recipe_details[&0]["version"] == 4).await;
@@ -62,17 +68,17 @@ async fn failures_of_the_model_and_the_camera_are_errors() {
         ("OK", ErrorCode::InferenceFailed),
         (r#"{"verdict": "OK", "truncated": true}"#, ErrorCode::Truncated),
     ] {
-        let (result, _) = tokio::join!(handle.trigger(None, None), test.predict(json));
+        let (result, _) = tokio::join!(handle.trigger(None, None, None), test.predict(json));
         assert_eq!(result.unwrap().result, Outcome::Error(code));
     }
-    let (result, _) = tokio::join!(handle.trigger(None, None), async {
+    let (result, _) = tokio::join!(handle.trigger(None, None, None), async {
         test.inference().await.response.send(Err(InspectError::Overloaded("no room".to_owned())))
     });
     assert_eq!(result.unwrap().result, Outcome::Error(ErrorCode::Overloaded));
     assert_eq!(handle.status().problems, ["the last inspection ended with error 6: no room"]);
 
     test.camera.shutdown().await;
-    assert_eq!(handle.trigger(None, None).await.unwrap().result, Outcome::Error(ErrorCode::CameraDown));
+    assert_eq!(handle.trigger(None, None, None).await.unwrap().result, Outcome::Error(ErrorCode::CameraDown));
     assert_eq!(handle.status().camera.state, "down");
 }
 
@@ -80,7 +86,7 @@ async fn failures_of_the_model_and_the_camera_are_errors() {
 async fn deadline_cancels_the_inference() {
     let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
     let handle = test.handle.clone();
-    let (result, inference) = tokio::join!(handle.trigger(None, None), async {
+    let (result, inference) = tokio::join!(handle.trigger(None, None, None), async {
         let inference = test.inference().await;
         advance(LIMIT).await;
         inference
@@ -93,12 +99,12 @@ async fn deadline_cancels_the_inference() {
 async fn stop_ends_the_running_inspection_with_an_error() {
     let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
     let handle = test.handle.clone();
-    let (result, ()) = tokio::join!(handle.trigger(None, None), async move {
+    let (result, ()) = tokio::join!(handle.trigger(None, None, None), async move {
         let _running = test.inference().await;
         test.station.stop().await;
     });
     assert_eq!(result.unwrap().result, Outcome::Error(ErrorCode::Stopped));
-    assert_eq!(handle.trigger(None, None).await.unwrap_err(), TriggerError::Stopped);
+    assert_eq!(handle.trigger(None, None, None).await.unwrap_err(), TriggerError::Stopped);
     assert_eq!(handle.status().state, "stopped");
 }
 

@@ -76,7 +76,7 @@ async fn plc_runs_the_handshake() {
         plc.0.read_holding_registers(BASE + 16, 1).await.unwrap().unwrap()[0] > 0
     })
     .await;
-    assert_eq!(test.handle.trigger(None, None).await.unwrap_err(), TriggerError::PlcOnly);
+    assert_eq!(test.handle.trigger(None, None, None).await.unwrap_err(), TriggerError::PlcOnly);
     assert_eq!(test.handle.status().problems, [""; 0]);
 }
 

@@ -20,13 +20,13 @@ async fn member_takes_calls_from_its_permission_until_it_has_handed_over() {
     until(&handle, |pair| pair.problem.as_deref() == Some("its models are not known yet")).await;
     handle.update_pair(|input| input.hash = 7);
     until(&handle, |pair| pair.problem.is_none()).await;
-    assert_eq!(handle.trigger(None, None).await.unwrap_err(), TriggerError::NotActive);
+    assert_eq!(handle.trigger(None, None, None).await.unwrap_err(), TriggerError::NotActive);
 
     handle.update_pair(|input| input.may_be_active = true);
-    let (inspection, ()) = tokio::join!(handle.trigger(None, None), async {
+    let (inspection, ()) = tokio::join!(handle.trigger(None, None, None), async {
         let inference = test.inference().await;
         handle.update_pair(|input| (input.hand_over, input.may_be_active) = (true, false));
-        assert_eq!(handle.trigger(None, None).await.unwrap_err(), TriggerError::NotActive);
+        assert_eq!(handle.trigger(None, None, None).await.unwrap_err(), TriggerError::NotActive);
         inference.respond(PASS);
     });
     assert_eq!(inspection.unwrap().result, Outcome::Ok);

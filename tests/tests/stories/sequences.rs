@@ -1,5 +1,6 @@
 //! Models with a state: a sequence stays with its node, and ends with it, unless its caller keeps the state.
 
+use lineside_client::{Client, Datatype, Tensor};
 use lineside_tests::{Http, HttpAnswer, Plan, TestCluster, eventually};
 use serde_json::{Value, json};
 
@@ -93,6 +94,44 @@ async fn a_sequence_stays_with_its_node_and_ends_with_it_in_words() {
     if let Some(id) = kept {
         let answer = add(&mut http, f32::from(id), json!({"sequence_id": id}), None).await;
         assert_eq!(total(&answer), f64::from(id) * 5.0);
+    }
+}
+
+/// Adds a number to the sequence 1, over QUIC.
+async fn add_by_quic(client: &Client, x: f32, starts: bool) -> Result<f32, lineside_client::CallError> {
+    let x = Tensor::new("x", Datatype::Fp32, vec![1], x.to_le_bytes().to_vec().into()).unwrap();
+    let request = client.infer("accumulate").tensor(x).session("1").parameter("sequence_start", starts);
+    Ok(request.send().await?.output("total").unwrap().to_vec::<f32>().unwrap()[0])
+}
+
+#[tokio::test]
+async fn clients_with_the_same_sequence_id_keep_their_own_states_also_without_a_gateway() {
+    let mut cluster = two_nodes().await;
+    let mut http = cluster.http("gateway");
+    let (first, second) =
+        (cluster.client(&["gateway", "press"]).await, cluster.client(&["gateway", "press"]).await);
+    let mut add_as = async |name: &str, x: f32, starts: bool| {
+        let body =
+            json!({"x": [x], "parameters": {"sequence_id": "1", "sequence_start": starts}}).to_string();
+        let answer =
+            http.post("/v2/models/accumulate/generate", &[("x-api-key", name)], body.as_bytes()).await;
+        answer.unwrap().json()["total"].as_f64()
+    };
+    for (round, starts) in [(1_u8, true), (2, false)] {
+        for (name, x) in [("", 1), ("line-1", 2), ("line-2", 3)] {
+            assert_eq!(add_as(name, x.into(), starts).await, Some((x * round).into()), "{name}");
+        }
+        for (client, x) in [(&first, 10), (&second, 100)] {
+            assert_eq!(add_by_quic(client, x.into(), starts).await.unwrap(), f32::from(x * round));
+        }
+    }
+    assert_eq!(add_as("line-3", 1.0, false).await, None, "it has begun no sequence");
+
+    cluster.member_mut("gateway").kill();
+    for (client, expected) in [(&first, 20.0), (&second, 200.0)] {
+        // Adding nothing can be repeated until the client has turned to the nodes.
+        let read = async || add_by_quic(client, 0.0, false).await.map_err(|error| error.to_string());
+        assert_eq!(eventually("a node responds", read).await, expected);
     }
 }
 

@@ -46,7 +46,8 @@ impl AddHostArgs {
         if row.node == here.identity().node() {
             return Err(Failure::new(Exit::Failure, what, "it is this machine", "name another member"));
         }
-        let admin = ca.authority.issue(&Subject::new(Role::Admin, here.identity().name()), ca.now);
+        let admin =
+            ca.authority.issue(&Subject::local_admin(here.identity().node(), here.identity().name()), ca.now);
         let admin = admin.map_err(|error| unusable_authority(&what, &error))?;
         let admin = Identity::of(&admin).map_err(|error| unusable_identity(&what, &error))?;
         let admin = Credentials::new(Arc::new(admin), here.clock().clone());

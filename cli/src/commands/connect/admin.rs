@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_certs::{
-    AUTHORITY_DIRECTORY, Authority, AuthorityError, Clock, Credentials, Identity, Lifetimes, Subject,
+    AUTHORITY_DIRECTORY, Authority, AuthorityError, Clock, Credentials, IDENTITY_DIRECTORY, Identity,
+    Lifetimes, Subject,
 };
 use lineside_client::Client;
 use lineside_wire::{Role, method};
@@ -62,7 +63,10 @@ pub(crate) fn admin(config: &Config, passphrase: &PassphraseArgs) -> Result<Opti
     let authority = authority.map_err(fail)?.with_lifetimes(lifetimes);
     let clock = Clock::kept_in(&state_directory(config));
     // The name appears in the member's log, and shows which machine sent the command.
-    let subject = Subject::new(Role::Admin, config.name());
+    let subject = match Identity::load(&config.data_dir().join(IDENTITY_DIRECTORY)) {
+        Ok(member) => Subject::local_admin(member.node(), config.name()),
+        Err(_) => Subject::new(Role::Admin, config.name()),
+    };
     let issued = authority.issue(&subject, clock.now()).map_err(fail)?;
     let identity = Identity::of(&issued).map_err(|error| unusable_identity(what, &error))?;
     clock.learn(identity.not_before());
@@ -81,6 +85,7 @@ mod tests {
         let admin = admin(&config, &PassphraseArgs::default()).unwrap().expect("the key is here");
         let identity = admin.identity();
         assert_eq!((identity.role(), identity.cluster()), (Role::Admin, machine.identity().cluster()));
+        assert!(identity.holder().is_of_member(machine.identity().node()));
         assert!(identity.expires_in(admin.clock().now()).unwrap() <= ADMIN_LIFETIME);
 
         let elsewhere = TestMachine::empty("weld");

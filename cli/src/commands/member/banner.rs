@@ -15,9 +15,9 @@ use lineside_wire::{ModelInfo, ModelState, Role, versions::explain};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    config::{Config, Tls},
+    config::Config,
     log,
-    member::{IdentityOrigin, Started, join_line},
+    member::{GatewayUrl, IdentityOrigin, Started, join_line},
     output,
 };
 
@@ -41,7 +41,7 @@ pub(super) struct StartupBanner {
 }
 
 impl StartupBanner {
-    /// Builds the banner. Without a terminal, writes the join command at once, since a program may be waiting for it.
+    /// Builds the banner. If stderr is no terminal, there is none, and the join command is written at once.
     pub(super) fn of(started: &Started, config: &Config) -> Self {
         let Started { state: own, addresses: file, .. } = started;
         let login = started.login.as_ref().map(ToString::to_string);
@@ -103,35 +103,34 @@ fn is_terminal() -> bool {
 fn gateway_lines(http: SocketAddr, grpc: Option<SocketAddr>, login: Option<&str>, config: &Config) -> String {
     let mut lines = String::new();
     let gateway = &config.gateway;
-    let scheme = if gateway.tls_only { "https" } else { "http" };
-    let key = if gateway.keys == KeysMode::Required { " -H \"X-Api-Key: KEY\"" } else { "" };
-    let _ = writeln!(
-        lines,
-        "  web UI    {scheme}://{http}/   machines, models and requests, from any computer that reaches this \
-         one"
-    );
+    let (url, flag) = (GatewayUrl::of(gateway, http), config.data_dir_flag());
+    let _ = writeln!(lines, "  web UI    {url}/   machines, models and requests");
+    let ip = if gateway.http.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { gateway.http.ip() };
+    let here = GatewayUrl::of(gateway, SocketAddr::new(ip, http.port()));
     if let Some(login) = login {
-        let ip =
-            if gateway.http.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { gateway.http.ip() };
-        let here = SocketAddr::new(ip, http.port());
         let minutes = LOGIN_LIFETIME.as_secs() / 60;
         let _ = writeln!(lines, "            to log in, from this machine and within {minutes} minutes:");
-        let _ = writeln!(lines, "            {scheme}://{here}/#login={login}");
+        let _ = writeln!(lines, "            {here}/#login={login}");
+        let _ = writeln!(lines, "            from another one, open the link of: lineside login{flag}");
     }
-    let _ = writeln!(lines, "  try       curl{key} {scheme}://{http}/v2/models");
-    if !key.is_empty() {
-        let _ = writeln!(lines, "  keys      lineside keys create --name NAME{}", config.data_dir_flag());
+    let needs_key_here = match gateway.keys {
+        KeysMode::Optional => false,
+        KeysMode::Remote => !ip.is_loopback(),
+        KeysMode::Required => true,
+    };
+    if !needs_key_here {
+        let ca = if here.needs_ca { format!(" --cacert <(lineside certs ca{flag})") } else { String::new() };
+        let _ = writeln!(lines, "  try       curl{ca} {here}/v2/models");
     }
-    match gateway.tls {
-        Tls::Cluster => {
-            let flag = config.data_dir_flag();
-            let _ = writeln!(
-                lines,
-                "  HTTPS     on the same port; clients need the output of: lineside certs ca{flag}"
-            );
-        }
-        Tls::Files if !gateway.tls_only => lines.push_str("  HTTPS     on the same port\n"),
-        Tls::Files | Tls::Off => {}
+    let _ = writeln!(
+        lines,
+        "  clients   lineside keys create --name NAME{flag} prints a key, and a first call for another machine"
+    );
+    if url.needs_ca {
+        let _ = writeln!(
+            lines,
+            "  HTTPS     clients and browsers need the CA's certificate: lineside certs ca{flag}"
+        );
     }
     if let Some(grpc) = grpc {
         let _ = writeln!(lines, "  gRPC      on the same port, and on {grpc}");
@@ -236,18 +235,18 @@ mod tests {
         let http = "192.168.1.20:8080".parse().expect("an address");
         let mut config = Config::default();
         let plain = gateway_lines(http, None, Some("lsk_1"), &config);
-        assert!(
-            plain.contains("http://192.168.1.20:8080/ ")
-                && plain.contains("curl http://192.168.1.20:8080/v2/models")
-        );
+        assert!(plain.contains("https://192.168.1.20:8080/ ") && !plain.contains("http://192"), "{plain}");
         assert!(plain.contains(" http://127.0.0.1:8080/#login=lsk_1\n"), "{plain}");
-        assert!(!plain.contains("HTTPS") && !plain.contains("gRPC") && !plain.contains("KEY"), "{plain}");
-        config.gateway.tls = Tls::Cluster;
+        assert!(plain.contains("curl http://127.0.0.1:8080/v2/models\n"), "{plain}");
+        assert!(
+            plain.contains("keys create") && plain.contains("certs ca") && !plain.contains("gRPC"),
+            "{plain}"
+        );
         config.gateway.tls_only = true;
         let secure =
             gateway_lines(http, Some("192.168.1.20:8001".parse().expect("an address")), None, &config);
         assert!(
-            secure.contains("curl https://") && secure.contains("certs ca") && secure.contains(":8001"),
+            secure.contains("curl --cacert <(lineside certs ca) https://") && secure.contains(":8001"),
             "{secure}"
         );
         assert!(!secure.contains("http://"), "{secure}");

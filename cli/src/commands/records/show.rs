@@ -113,7 +113,7 @@ pub(super) const fn no_image(record: &Record) -> &'static str {
     }
 }
 
-fn details(record: &Record) -> String {
+fn details(record: &InspectionRecord) -> String {
     let version = record.version.as_ref().map(|version| format!(" version {version}")).unwrap_or_default();
     let corrected = correction(record).zip(record.correction.as_ref());
     let image = record.image.as_ref().map(|image| format!("{}, {}", image.media_type, size(image.bytes)));
@@ -123,6 +123,7 @@ fn details(record: &Record) -> String {
         ("member", Some(record.member.clone())),
         ("station", record.station.clone()),
         ("part", record.part.clone()),
+        ("client", record.details.client.as_ref().map(ToString::to_string)),
         ("recipe", record.recipe.map(|recipe| recipe.to_string())),
         ("revision", record.recipe_revision.clone()),
         ("model", Some(format!("{}{version}", record.model))),

@@ -24,20 +24,25 @@ use super::{circuit, respond};
 use crate::{
     Destination, DialError, Incoming, Outbound, Tunnel,
     address_book::MEMBERS_MAX,
+    config::{CONNECTION_WINDOW, STREAM_WINDOW},
     endpoint,
     mesh::Inner,
     path_state::{Paths, Sweep},
     peer::Peer,
 };
 
-/// Maximum circuits on a hub: one for each pair of 128 members. Each has 16 KiB of buffers.
+/// Maximum circuits on a hub: one for each pair of 128 members. Each has 16 KiB of buffers, besides what
+/// the windows of its two connections allow.
 const CIRCUITS_MAX: usize = 8192;
 
 /// Maximum circuits of one member on a hub. Each takes one of the 256 streams of its connection, which calls need too.
 const CIRCUITS_PER_MEMBER_MAX: usize = 192;
 
-/// Maximum circuits from one caller to one target, so that no caller uses up those of a target.
-const CIRCUITS_PER_PAIR_MAX: usize = 8;
+/// Maximum circuits between two members, whichever opened them.
+///
+/// A circuit whose one end floods it, or stops reading, holds a stream's whole window on the hub's connection to the
+/// other end. That connection also carries inference, which keeps a quarter of its window.
+const CIRCUITS_PER_PAIR_MAX: usize = (CONNECTION_WINDOW / STREAM_WINDOW * 3 / 4) as usize;
 
 /// The backoff between sweeps. A dead member must not make all others ask each other for long.
 const SWEEP_BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -84,10 +89,15 @@ impl Inner {
         calls.collect::<FuturesUnordered<_>>().filter_map(ready).next().await
     }
 
+    /// Returns whether the caller's certificate proves that it is a command on this member's machine.
+    fn is_local_command(&self, caller: &Peer) -> bool {
+        !caller.is_member() && caller.identity.is_of_member(self.context.credentials.identity().node())
+    }
+
     /// Returns the connection over which this member would relay for `caller`.
     pub(super) fn target(&self, caller: &Peer, params: &[u8]) -> Result<Arc<Peer>, Fault> {
         let RelayParams { node } = decode_part(params)?;
-        if !*self.paths().relays.borrow() && !caller.is_local_command() {
+        if !*self.paths().relays.borrow() && !self.is_local_command(caller) {
             return Err(Fault::new(FaultCode::PermissionDenied, "this member does not relay (member.relay)"));
         }
         // A command knows only the member that it has dialled, which may itself be behind the hub.
@@ -108,7 +118,7 @@ impl Inner {
         let (mut near, mut relays) = (near.behind_calls(), self.paths().relays.subscribe());
         tokio::select! {
             _ = copy_bidirectional(&mut near, &mut far) => {}
-            _ = relays.wait_for(|relays| !relays), if !caller.is_local_command() => {}
+            _ = relays.wait_for(|relays| !relays), if !self.is_local_command(&caller) => {}
         }
     }
 
@@ -186,7 +196,8 @@ impl Paths {
         let of = |node| circuits.iter().filter(|(from, to)| *from == node || *to == node).count();
         let has_room = circuits.len() < CIRCUITS_MAX
             && of(caller).max(of(target)) < CIRCUITS_PER_MEMBER_MAX
-            && circuits.iter().filter(|ends| **ends == (caller, target)).count() < CIRCUITS_PER_PAIR_MAX;
+            && circuits.iter().filter(|ends| [(caller, target), (target, caller)].contains(ends)).count()
+                < CIRCUITS_PER_PAIR_MAX;
         has_room.then(|| {
             circuits.push((caller, target));
             CircuitSlot { paths: self, ends: (caller, target) }
@@ -221,8 +232,9 @@ mod tests {
     fn a_caller_cannot_use_up_a_target_and_a_closed_circuit_frees_its_place() {
         let paths = Paths::default();
         let greedy: Vec<_> = (0..100).filter_map(|_| paths.reserve_circuit(node(1), node(0))).collect();
+        assert!(paths.reserve_circuit(node(0), node(1)).is_none(), "both directions count");
         let others: Vec<_> = (2..=255).filter_map(|n| paths.reserve_circuit(node(n), node(0))).collect();
-        assert_eq!((greedy.len(), others.len()), (8, 184));
+        assert_eq!((greedy.len(), others.len()), (6, 186));
         assert!(paths.reserve_circuit(node(0), node(255)).is_none());
         drop(greedy);
         assert!(paths.reserve_circuit(node(0), node(255)).is_some());

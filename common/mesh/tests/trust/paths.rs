@@ -104,12 +104,26 @@ async fn a_hub_relays_calls_and_gossip_in_the_callers_name_until_the_setting_is_
     weld.sees(&Seen::Lost(press.node())).await;
     let find = path_call(roles::PATH_FIND, weld.node(), weld.mesh.local_addr());
     assert_eq!(fault_code(press.mesh.call(hub.destination(), find).await), FaultCode::PermissionDenied);
-    let command = Member::start_with(admin(&cluster), MeshConfig::dialling());
-    command.ping(&hub).await;
-    assert!(
-        is_from(&command.mesh.call(hidden(&weld), ping()).await.unwrap(), &command),
-        "it is on the hub's machine"
-    );
+}
+
+/// All connect from the hub's own address, as every machine does behind a port forwarder.
+#[tokio::test]
+async fn a_hub_that_does_not_relay_still_does_for_commands_of_its_own_data_directory() {
+    let cluster = TestCluster::new();
+    let [hub, press, weld] = star(&cluster).await;
+    hub.mesh.addresses().set_relay(false);
+    for (credentials, is_local) in [
+        (hub.credentials.clone(), true),
+        (cluster.local_admin(&hub).into(), true),
+        (admin(&cluster), false),
+        (cluster.local_admin(&press).into(), false),
+        (press.credentials.clone(), false),
+    ] {
+        let command = Member::start_with(credentials, MeshConfig::dialling());
+        command.ping(&hub).await;
+        let reply = command.mesh.call(hidden(&weld), ping()).await;
+        assert_eq!(reply.is_ok(), is_local, "{:?}: {reply:?}", command.credentials.identity().holder());
+    }
 }
 
 fn admin(cluster: &TestCluster) -> lineside_certs::Credentials {

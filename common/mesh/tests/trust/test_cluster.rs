@@ -50,6 +50,10 @@ impl TestCluster {
         self.issue(&self.authority, &Subject::new(role, name))
     }
 
+    pub(crate) fn local_admin(&self, member: &Member) -> Arc<Identity> {
+        self.issue(&self.authority, &Subject::local_admin(member.node(), "command"))
+    }
+
     /// A fresh certificate for a machine that has one.
     pub(crate) fn renewed(&self, identity: &Identity) -> Arc<Identity> {
         self.renewed_by(&self.authority, identity)

@@ -139,6 +139,7 @@ pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
         priority: 1,
         idempotency_key: Some("part-4711".into()),
         session: Some("belt-3".into()),
+        session_owner: Vec::new(),
         affinity: None,
     };
     let model = ModelParams { model: "add".parse().unwrap(), version: Some(ModelVersion(1)) };

@@ -56,7 +56,7 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         let body = repair_surrogates(body);
         let name = request::model(&body).map_err(|fault| encoding::or_encoding(&body, fault))?;
         ctx.may(Permission::Infer, name.as_deref().map(|name| split_tag(name).0))?;
-        let (shared, owner) = (Arc::clone(ctx.shared()), TurnOwner::of(ctx.caller, &ctx.head.headers));
+        let (shared, owner) = (Arc::clone(ctx.shared()), TurnOwner::of(ctx.caller));
         let mut request = ResponsesRequest::read(&body, &|id| shared.turns.get(owner, id, Instant::now()))?;
         drop(body);
         request.conversation.is_local_only = ctx.inherit_local_only(request.conversation.is_local_only);

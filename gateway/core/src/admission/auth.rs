@@ -2,7 +2,9 @@
 //!
 //! A caller is identified by its certificate (QUIC, HTTPS), else by its API key, else by its address.
 
+mod credential;
 mod delegation;
+mod keyless;
 mod login;
 mod login_call;
 mod owner;
@@ -19,9 +21,9 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode};
 use lineside_balancer::Policy;
-use lineside_certs::{API_KEY_MARK, ApiKeyId, ApiKeyRow, Clock, PeerIdentity, Trust, roles};
+use lineside_certs::{ApiKeyId, ApiKeyRow, Clock, PeerIdentity, Trust, roles};
 use lineside_jobs::Owner;
 use lineside_wire::{ApiKey, Fault, FaultCode, KeyLimit, Role, method};
 use tokio::sync::watch;
@@ -34,14 +36,12 @@ use super::{
     rejections::{Reason, RejectionCounters},
 };
 use crate::{
-    config::{KeysMode, LiveConfig, ModelControl},
+    config::{LiveConfig, ModelControl},
     errors::{Rejection, shown_name},
-    transport::{
-        headers::{self, OptionalHeaders as _},
-        proxies,
-    },
 };
+use credential::Credential;
 pub use delegation::{Delegation, KeyRequest};
+use keyless::Sender;
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
 pub use login_call::{LoginRequest, LoginResponse};
@@ -50,14 +50,15 @@ use permission::UI_ACTIONS;
 pub(crate) use ring::KeyRing;
 pub use sessions::{CODE_LIFETIME, SESSION_LIFETIME};
 
-/// The `Authorization` scheme that carries a key.
-const BEARER: &str = "bearer ";
-
-/// The prefix of a WebSocket subprotocol that carries a key.
-const KEY_PROTOCOL: &[u8] = b"lineside-key.";
-
 /// The error code for a missing or invalid key.
 const UNAUTHENTICATED: &str = "UNAUTHENTICATED";
+
+/// The message is the same for all causes, so that guessing reveals nothing.
+const INVALID_KEY: &str = "the API key is not valid here: it is not known, was revoked, or has expired; on the CA \
+                           host, `lineside keys list` shows the keys, and `lineside keys create --name NAME` makes one";
+
+const MALFORMED_KEY: &str = "the API key is in a wrong form or place: send one key, as `X-Api-Key: KEY` or as \
+                             `Authorization: Bearer KEY`, without quotes or a byte order mark";
 
 /// The sender of a request.
 #[derive(Clone, Debug)]
@@ -78,8 +79,8 @@ pub struct Caller {
 /// How a caller is authenticated.
 #[derive(Clone, Debug)]
 pub enum Who {
-    /// No verified credentials.
-    Anonymous,
+    /// No verified credentials. The owner tells such clients apart.
+    Anonymous(Owner),
     /// A valid API key of the cluster.
     Key(Arc<ApiKey>),
     /// A certificate of the cluster.
@@ -103,7 +104,7 @@ impl fmt::Display for Caller {
         match &self.who {
             Who::Key(key) => write!(f, "API key {} ({}) at {}", key.name, ApiKeyId(*key.id), self.address),
             Who::Certificate(peer) => write!(f, "{} {} ({})", peer.role, peer.name, peer.node),
-            Who::Anonymous | Who::Internal { .. } => write!(f, "anonymous client at {}", self.address),
+            Who::Anonymous(_) | Who::Internal { .. } => write!(f, "anonymous client at {}", self.address),
         }
     }
 }
@@ -200,46 +201,54 @@ impl Auth {
     /// Authenticates the sender of a request.
     ///
     /// # Errors
-    /// 401 if a required key is missing, or the key is invalid. 429 if the address has presented too many invalid keys.
+    /// 401 if a required key is missing, or a key is invalid. 403 for an unknown host without a key. 429 if the address
+    /// has presented too many invalid keys.
     pub fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Rejection> {
         let config = self.config.get();
-        let address = proxies::client(origin.address, headers, &config.trusted_proxies);
-        let caller = |who, charged| {
-            Ok(Caller { address, who, charged, batch: None, is_peer: false, egress: Egress::of(headers) })
+        let sender = Sender::of(origin.address, headers, &config);
+        let address = sender.address();
+        let (key, name) = match Credential::of(headers) {
+            Credential::Key(text) => {
+                let key = self.keys.load().find(text, seconds(self.clock.now()));
+                let key = key.or_else(|| self.find_login(text, origin, headers));
+                (Some(key.ok_or_else(|| self.reject_key(address, INVALID_KEY))?), None)
+            }
+            Credential::Malformed => return Err(self.reject_key(address, MALFORMED_KEY)),
+            Credential::Name(name) => (None, Some(name)),
+            Credential::None => (None, None),
         };
-        if let Some(peer) = &origin.certificate {
-            return caller(Who::Certificate(Arc::clone(peer)), ClientKey::Peer(peer.node));
-        }
-        let presented_key = presented_key(headers);
-        if let Some(text) = presented_key.filter(|text| text.starts_with(API_KEY_MARK.as_bytes())) {
-            let key = self.keys.load().find(text, seconds(self.clock.now()));
-            let key = key.or_else(|| self.find_login(text, origin, headers));
-            let key = key.map_or_else(|| Err(self.invalid_key(address)), Ok)?;
-            let charged = ClientKey::Key(*key.id);
-            return caller(Who::Key(key), charged);
-        }
-        match (config.keys, presented_key) {
-            (KeysMode::Required, _) => {
-                self.rejections.caller(Reason::NoKey);
-                Err(missing_key())
-            }
-            (KeysMode::Optional, Some(name)) => {
+        let (charged, who) = match (&origin.certificate, key) {
+            (Some(peer), _) => (ClientKey::Peer(peer.node), Who::Certificate(Arc::clone(peer))),
+            (None, Some(key)) => (ClientKey::Key(*key.id), Who::Key(key)),
+            (None, None) => {
+                sender.admit(headers, &config).inspect_err(|_| self.rejections.caller(Reason::NoKey))?;
                 let address = machine_key(address);
-                let name = self.names.hash_at(name, address);
-                caller(Who::Anonymous, ClientKey::Name { name, address })
+                let named = |name| ClientKey::Name { name: self.names.hash_at(name, address), address };
+                (name.map_or(ClientKey::Address(address), named), Who::Anonymous(sender.owner(name, headers)))
             }
-            (KeysMode::Optional, None) => caller(Who::Anonymous, ClientKey::Address(machine_key(address))),
+        };
+        Ok(Caller { address, who, charged, batch: None, is_peer: false, egress: Egress::of(headers) })
+    }
+
+    /// Passes on a caller, unless it has no credential but a key in its query, where none is read.
+    ///
+    /// # Errors
+    /// Those of an invalid key.
+    pub fn check_query(&self, caller: Caller, query: Option<&str>) -> Result<Caller, Rejection> {
+        match (&caller.who, query.map(str::as_bytes).and_then(credential::find_key)) {
+            (Who::Anonymous(_), Some(_)) => Err(self.reject_key(caller.address, MALFORMED_KEY)),
+            _ => Ok(caller),
         }
     }
 
     /// Returns an anonymous caller for a public endpoint, without checking any key.
     pub fn anybody(&self, origin: &Origin, headers: &HeaderMap) -> Caller {
-        let address = proxies::client(origin.address, headers, &self.config.get().trusted_proxies);
-        let charged = ClientKey::Address(machine_key(address));
+        let sender = Sender::of(origin.address, headers, &self.config.get());
+        let address = sender.address();
         Caller {
             address,
-            who: Who::Anonymous,
-            charged,
+            who: Who::Anonymous(sender.owner(None, headers)),
+            charged: ClientKey::Address(machine_key(address)),
             batch: None,
             is_peer: false,
             egress: Egress::of(headers),
@@ -269,7 +278,7 @@ impl Auth {
         Some(match &caller.who {
             Who::Key(key) => format!("{:016x}", u64::from_be_bytes(*key.id)),
             Who::Certificate(peer) => peer.node.to_string(),
-            Who::Anonymous | Who::Internal { .. } => caller.address.to_string(),
+            Who::Anonymous(_) | Who::Internal { .. } => caller.address.to_string(),
         })
     }
 
@@ -318,7 +327,7 @@ impl Auth {
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
         match &caller.who {
             Who::Key(key) => self.keys.load().has(key, seconds(self.clock.now())) || self.is_login(key),
-            Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => true,
+            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => true,
         }
     }
 
@@ -342,12 +351,12 @@ impl Auth {
             ));
         }
         match &caller.who {
-            Who::Anonymous | Who::Internal { .. } if permission.is_operator_only() => denied(format!(
+            Who::Anonymous(_) | Who::Internal { .. } if permission.is_operator_only() => denied(format!(
                 "{0} needs an API key that names it; on the CA host: lineside keys create --name NAME \
                  --method {0}",
                 permission.name()
             )),
-            Who::Anonymous if permission.changes() && control != ModelControl::Open => denied(format!(
+            Who::Anonymous(_) if permission.changes() && control != ModelControl::Open => denied(format!(
                 "{0} needs an API key that allows it; on the CA host: lineside keys create --name NAME \
                  --method {0}",
                 permission.name()
@@ -355,7 +364,7 @@ impl Auth {
             Who::Internal { .. } if permission.changes() => {
                 denied(format!("jobs are not allowed to call {}", permission.name()))
             }
-            Who::Anonymous | Who::Internal { .. } => Ok(()),
+            Who::Anonymous(_) | Who::Internal { .. } => Ok(()),
             Who::Key(_) if !self.is_valid(caller) => denied(
                 "the API key was revoked or has expired since this connection was opened; open another one with a key that \
                  is valid"
@@ -371,18 +380,12 @@ impl Auth {
         }
     }
 
-    /// Returns the rejection for an invalid key. The message is the same for all causes, so that guessing reveals
-    /// nothing.
+    /// Counts an invalid key, and returns its rejection.
     ///
     /// A valid key is accepted even from a throttled address, so machines behind one router cannot lock each other out.
-    fn invalid_key(&self, address: IpAddr) -> Rejection {
-        if let Err(limited) = self.count_invalid_key(address) {
-            return limited;
-        }
-        let text = "the API key is not valid here: it is not known, was revoked, or has expired; on the CA \
-                    host, `lineside keys list` shows the keys, and `lineside keys create --name NAME` makes \
-                    one";
-        Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
+    fn reject_key(&self, address: IpAddr, text: &'static str) -> Rejection {
+        let rejection = || Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text);
+        self.count_invalid_key(address).err().unwrap_or_else(rejection)
     }
 
     /// Counts an invalid key or login code, and fails once the address has presented too many.
@@ -394,37 +397,6 @@ impl Auth {
             limited.with_jitter(rand::random()).into()
         })
     }
-}
-
-/// Returns the rejection for a request that lacks a required key.
-fn missing_key() -> Rejection {
-    let text = "an API key is needed here: send one as X-Api-Key or as Authorization: Bearer; on the CA \
-                host, `lineside keys create --name NAME` makes one";
-    Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
-}
-
-/// Returns the key or unverified name in the headers. A cluster key takes precedence over a name, and `X-Api-Key` over
-/// `Authorization`.
-fn presented_key(headers: &HeaderMap) -> Option<&[u8]> {
-    let own = headers.first(&headers::API_KEY).map(|value| value.as_bytes().trim_ascii());
-    let bearer = headers.first(&header::AUTHORIZATION).and_then(|value| {
-        let (scheme, text) = value.as_bytes().split_at_checked(BEARER.len())?;
-        scheme.eq_ignore_ascii_case(BEARER.as_bytes()).then(|| text.trim_ascii())
-    });
-    // Browsers let a page set no other header on a WebSocket request.
-    let subprotocol_key =
-        headers.has(&header::SEC_WEBSOCKET_PROTOCOL).then(|| subprotocol_key(headers)).flatten();
-    let is_key = |text: &&[u8]| text.starts_with(API_KEY_MARK.as_bytes());
-    let presented_key =
-        own.filter(is_key).or_else(|| bearer.filter(is_key)).or(subprotocol_key).or(own).or(bearer);
-    presented_key.filter(|text| !text.is_empty())
-}
-
-/// Returns the key among the offered WebSocket subprotocols.
-fn subprotocol_key(headers: &HeaderMap) -> Option<&[u8]> {
-    let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
-    let mut names = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    names.find_map(|name| name.trim_ascii().strip_prefix(KEY_PROTOCOL))
 }
 
 /// Checks a key's methods and models. A listing names no model, and is filtered by the key's scope instead.

@@ -38,7 +38,7 @@ impl Egress {
     }
 
     /// Encodes the restrictions as headers, the inverse of [`Self::of`].
-    pub fn headers(self) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
+    fn headers(self) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
         let local_only = self.is_local_only.then_some((LOCAL_ONLY, HeaderValue::from_static("1")));
         local_only.into_iter().chain((self.hops > 0).then(|| (HOPS, u16::from(self.hops).into())))
     }

@@ -61,7 +61,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .receipt(201)
     .errors(&[404, 409, 422, 501, 503]),
     get(JobAction::List, "jobs", "listPredictions", &["/v1/predictions"])
-        .describe("List jobs", "The jobs of the caller's API key, newest first.")
+        .describe("List jobs", "The caller's own jobs, newest first.")
         .with(&["Limit", "Cursor", "JobStatus", "OfIdempotencyKey"])
         .gives(&[(JSON, "Jobs")])
         .errors(&[501, 503]),
@@ -95,7 +95,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(JobAction::Secret, "webhook_secret", "getWebhookSecret", &["/v1/webhooks/default/secret"])
         .describe(
             "Get the webhook signing secret",
-            "Each API key has its own secret. Signatures follow Standard Webhooks 1.0.0.",
+            "Each client has its own secret. Signatures follow Standard Webhooks 1.0.0.",
         )
         .gives(&[(JSON, "WebhookSecret")])
         .errors(&[501]),

@@ -66,7 +66,7 @@ impl Verb {
     }
 
     /// Whether the verb has side effects. Reads are left to the browser's same-origin policy, which hides the response
-    /// from other sites' pages.
+    /// from other origins' pages, and to the check of `Host`.
     pub const fn acts(self) -> bool {
         matches!(self, Self::Post | Self::Put | Self::Delete | Self::Upgrade)
     }

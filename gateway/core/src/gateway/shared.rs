@@ -226,7 +226,7 @@ impl Shared {
             let open = self.auth.is_open().map_err(|fault| fault.message);
             checks.push(Check::new("not-draining", open));
             checks.extend(cluster.checks());
-            if self.tls.as_ref().is_some_and(|tls| tls.is_pending()) {
+            if self.config().needs_https() && self.tls.as_ref().is_some_and(|tls| tls.is_pending()) {
                 checks.push(Check::new("https", Err("there is no HTTPS certificate yet".to_owned())));
             }
         }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http::HeaderValue;
 use lineside_balancer::InferCall;
 use lineside_wire::{
-    Datatype, ExecutionInfo, Fault, FaultCode, InferParams, ModelName, ModelVersion, Task, Verdict,
-    image_check,
+    Datatype, ExecutionInfo, Fault, FaultCode, InferParams, ModelName, ModelVersion, RequestClient, Task,
+    Verdict, image_check,
     summary::{PredictionView, Summary, VerdictWords},
 };
 
@@ -25,6 +25,7 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 struct Request {
     model: ModelName,
     part: Option<String>,
+    client: Option<RequestClient>,
     image: Option<Bytes>,
     id: Option<HeaderValue>,
     duration: Duration,
@@ -112,6 +113,7 @@ impl Inference<'_> {
         Request {
             model: call.params.model.clone(),
             part: part.or_else(|| self.envelope.part.clone()),
+            client: self.caller.client(),
             image,
             id: self.state.as_ref().map(|state| state.id.clone()),
             duration: self.envelope.arrived.elapsed(),
@@ -129,6 +131,7 @@ impl Request {
             score: None,
             near_limit: None,
             part: self.part.as_deref(),
+            client: self.client.as_ref(),
             request_id: self.id.as_ref().and_then(|id| id.to_str().ok()),
             duration: self.duration,
             error: None,

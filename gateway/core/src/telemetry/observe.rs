@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use lineside_wire::{
-    ExecutionInfo, Fault, ModelName, ModelVersion, Parameter, Parameters, Verdict, image_check::Cause,
-    summary::PredictionView,
+    ExecutionInfo, Fault, ModelName, ModelVersion, Parameter, Parameters, RequestClient, Verdict,
+    image_check::Cause, summary::PredictionView,
 };
 
 use crate::{errors::invalid, transport::headers::part_number};
@@ -30,6 +30,8 @@ pub struct Prediction<'a> {
     pub near_limit: Option<Cause>,
     /// The caller's part number.
     pub part: Option<&'a str>,
+    /// Who sent the request.
+    pub client: Option<&'a RequestClient>,
     /// The id of an HTTP request.
     pub request_id: Option<&'a str>,
     /// The time since the request's arrival.

@@ -22,7 +22,8 @@ use bytes::Bytes;
 #[expect(deprecated, reason = "released programs import it from here")]
 pub use super::compat::Record;
 pub use ids::ClientIds;
-pub use record::{RequestClient, RequestKind, RequestOutcome, RequestRecord};
+pub use lineside_wire::RequestClient;
+pub use record::{RequestKind, RequestOutcome, RequestRecord};
 
 /// A shorter request is never slow.
 pub(crate) const SLOW_MIN: Duration = Duration::from_millis(100);

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, header};
 use lineside_wire::Fault;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -29,10 +29,6 @@ const PART_BYTES_MAX: usize = 260;
 pub struct BaseUrl(String);
 
 impl BaseUrl {
-    /// The headers that [`Self::of`] reads.
-    pub const HEADERS: [HeaderName; 3] =
-        [HeaderName::from_static(PREFIX), HeaderName::from_static(PROTO), HeaderName::from_static(HOST)];
-
     /// Reads a proxy's headers.
     ///
     /// # Errors
@@ -158,10 +154,12 @@ mod tests {
 
     use super::*;
 
-    /// Reads the values of [`BaseUrl::HEADERS`].
+    /// Reads the values of the prefix, the scheme and the host.
     fn base(values: &[&str]) -> Result<BaseUrl, Fault> {
         let values = values.iter().map(|value| HeaderValue::from_str(value).unwrap());
-        BaseUrl::of(&BaseUrl::HEADERS.into_iter().zip(values).collect())
+        BaseUrl::of(
+            &[PREFIX, PROTO, HOST].map(http::HeaderName::from_static).into_iter().zip(values).collect(),
+        )
     }
 
     fn changed(base: &BaseUrl, document: &Value) -> Option<Value> {

@@ -2,10 +2,9 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, header};
+use http::{HeaderMap, HeaderName};
 
-use super::headers::OptionalHeaders as _;
-use crate::config::network::Network;
+use crate::config::{GatewayConfig, network::Network};
 
 /// The header in which proxies list the addresses that they forward for, the nearest last.
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -46,11 +45,27 @@ fn hop(entry: &[u8]) -> Option<IpAddr> {
     address.map(|address| address.to_canonical())
 }
 
-/// Whether a request comes from a program on the machine whose address is `own`. Requests through a local proxy do not
-/// count.
-pub(crate) fn is_from_here(own: IpAddr, from: IpAddr, headers: &HeaderMap) -> bool {
-    let from = from.to_canonical();
-    (from.is_loopback() || from == own) && !headers.has(&FORWARDED_FOR) && !headers.has(&header::FORWARDED)
+/// Returns the client that the last proxy names, whether or not that proxy is trusted.
+pub(crate) fn last_hop(headers: &HeaderMap) -> Option<IpAddr> {
+    hop(headers.get_all(FORWARDED_FOR).iter().next_back()?.as_bytes().rsplit(|byte| *byte == b',').next()?)
+}
+
+/// Whether the peer sends its own request, and not one of its clients'.
+///
+/// A forwarder that adds no header and is not in `trusted` cannot be told from a client.
+pub(crate) fn is_direct(peer: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> bool {
+    let is_of_proxy = |name: &str| {
+        name.starts_with("x-forwarded-")
+            || matches!(name, "forwarded" | "via" | "x-real-ip" | "true-client-ip" | "cf-connecting-ip")
+    };
+    !trusted.iter().any(|network| network.contains(peer))
+        && !headers.keys().any(|name| is_of_proxy(name.as_str()))
+}
+
+/// Whether a request comes directly from a program on the gateway's machine.
+pub(crate) fn is_from_here(config: &GatewayConfig, peer: IpAddr, headers: &HeaderMap) -> bool {
+    let peer = peer.to_canonical();
+    (peer.is_loopback() || peer == config.http.ip()) && is_direct(peer, headers, &config.trusted_proxies)
 }
 
 #[cfg(test)]

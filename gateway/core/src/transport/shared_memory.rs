@@ -117,7 +117,7 @@ impl Regions {
     ) -> Access {
         if !config.shared_memory {
             Err(OFF)
-        } else if is_from_here(config.http.ip(), from, headers) {
+        } else if is_from_here(config, from, headers) {
             Ok(Arc::clone(self))
         } else {
             Err(ELSEWHERE)

@@ -205,7 +205,7 @@ impl Feed {
     fn is_allowed(&self) -> bool {
         match &self.service.caller.who {
             Who::Key(key) => self.service.gateway.shared.auth.key_of(*key.id).is_some(),
-            Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => true,
+            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => true,
         }
     }
 }

@@ -44,7 +44,9 @@ pub(super) fn to_wire(caller: &Caller, request: &JobRequest) -> JobsRequest {
     if matches!(request, JobRequest::Retry(_)) && caller.asks_local_only() {
         target.push_str("?local_only=1");
     }
-    let owner = caller.owner().as_bytes().to_vec();
+    // Without a key, the id alone decides. A gateway of 0.7.0 then also finds what it has stored without an owner.
+    let owner = Some(caller.owner()).filter(|owner| owner.is_verified() || request.id().is_none());
+    let owner = owner.unwrap_or_default().as_bytes().to_vec();
     JobsRequest { method: method.to_string(), target, owner, operator: caller.is_operator() }
 }
 
@@ -63,8 +65,8 @@ pub(super) async fn forward(
 
 /// Forwards a request to the gateway that was restored from the backup of the member `gone`, if there is one.
 ///
-/// That gateway stores the jobs under its own member id. A job number is a timestamp and 22 random bits, so no other
-/// gateway has the same one.
+/// That gateway stores the jobs under its own member id. A job's number is random, so no other gateway has the same
+/// one.
 pub(super) async fn forward_to_replacement(
     service: &JobService,
     request: &JobRequest,

@@ -26,7 +26,6 @@ const CHARS_MAX: usize = 120;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Failure<'a> {
     pub(super) url: &'a str,
-    pub(super) job: &'a str,
     pub(super) reason: &'a str,
     pub(super) attempt: u32,
     /// Whether the cause needs manual action, as a 404 does and a timeout may not.
@@ -49,7 +48,7 @@ struct Report {
 
 impl Failures {
     pub(super) fn failed(&mut self, failure: Failure<'_>, now: Instant) {
-        let Failure { url, job, reason, attempt, is_rejection, backoff } = failure;
+        let Failure { url, reason, attempt, is_rejection, backoff } = failure;
         self.0.retain(|_, report| now < report.until);
         let (receiver, reason) = (truncate(server_of(url)), truncate(reason));
         let is_early = backoff.is_some() && !is_rejection && attempt < ATTEMPTS_MIN;
@@ -57,8 +56,9 @@ impl Failures {
             return;
         }
         let message = match (backoff, is_rejection) {
+            // Clients can read the message, so it must not name a job: an id can be the proof of ownership.
             (None, _) => format!(
-                "webhooks to {receiver} were given up ({reason}): fetch their results, first `lineside jobs {job}`"
+                "webhooks to {receiver} were given up ({reason}): the log names their jobs; fetch those with `lineside jobs ID`"
             ),
             (Some(_), true) => format!("webhooks to {receiver} are rejected ({reason}): they are retried"),
             (Some(_), false) => format!("webhooks to {receiver} keep failing ({reason}): check the receiver"),
@@ -99,7 +99,6 @@ mod tests {
 
     const REFUSED: Failure<'static> = Failure {
         url: "http://mes/secret",
-        job: "07-1",
         reason: "refused",
         attempt: 1,
         is_rejection: false,
@@ -131,7 +130,7 @@ mod tests {
         failures.failed(Failure { backoff: None, ..REFUSED }, now);
         failures.failed(Failure { is_rejection: true, ..REFUSED }, now);
         failures.succeeded(REFUSED.url);
-        assert!(failures.current(now + LINGER)[0].contains("`lineside jobs 07-1`"));
+        assert!(failures.current(now + LINGER)[0].contains("were given up"));
         assert!(failures.current(now + LOST_LINGER).is_empty());
     }
 }

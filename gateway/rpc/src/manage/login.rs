@@ -56,7 +56,7 @@ pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
         Who::Key(key) if shared.auth.is_login(key) => ("login", Some(key)),
         Who::Key(key) => ("key", Some(key)),
         Who::Certificate(_) => ("certificate", None),
-        Who::Anonymous | Who::Internal { .. } => ("anonymous", None),
+        Who::Anonymous(_) | Who::Internal { .. } => ("anonymous", None),
     };
     let members = shard.cluster.members();
     let may_manage = [Permission::Keys, Permission::Stations]

@@ -3,11 +3,7 @@
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header, request::Parts};
-use lineside_gateway_core::{
-    admission::egress::Egress,
-    errors::Rejection,
-    transport::{base_url::BaseUrl, headers::API_KEY, proxies::FORWARDED_FOR},
-};
+use lineside_gateway_core::errors::Rejection;
 
 /// The only version of the WebSocket protocol.
 const VERSION: &str = "13";
@@ -67,21 +63,12 @@ pub(super) fn accept(head: &Parts) -> Result<Vec<(HeaderName, HeaderValue)>, Han
     Ok(response)
 }
 
-/// Copies the headers that identify the caller. The originals would keep the connection's read buffer alive.
+/// Copies the headers, which identify the caller. The originals would keep the connection's read buffer alive.
 ///
-/// Each message is authenticated again, because a key's validity can change while the connection is open.
+/// Each message is authenticated again, because keys and settings can change while the connection is open.
 pub(super) fn auth_headers(headers: &HeaderMap) -> HeaderMap {
-    let copy = |name: HeaderName| {
-        let values = headers.get_all(&name).iter();
-        let copies = values.filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
-        copies.map(move |value| (name.clone(), value))
-    };
-    [API_KEY, header::AUTHORIZATION, header::SEC_WEBSOCKET_PROTOCOL, FORWARDED_FOR]
-        .into_iter()
-        .chain(BaseUrl::HEADERS)
-        .flat_map(copy)
-        .chain(Egress::of(headers).headers())
-        .collect()
+    let copy = |value: &HeaderValue| HeaderValue::from_bytes(value.as_bytes()).ok();
+    headers.iter().filter_map(|(name, value)| Some((name.clone(), copy(value)?))).collect()
 }
 
 /// A rejected handshake.

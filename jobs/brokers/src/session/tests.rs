@@ -107,7 +107,7 @@ impl Fixture {
             config: &self.config,
             health: &self.health,
             store: &self.store,
-            owner: Owner::Anybody,
+            owner: Owner::Loopback,
             bytes_max: 1000,
             models: &self.models,
             leaving: &self.leaving,

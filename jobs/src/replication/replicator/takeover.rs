@@ -207,15 +207,13 @@ impl Replicator {
     /// replaced a damaged one, and the job is restored. Otherwise the job was rejected or has expired, and the replica
     /// is deleted.
     async fn restore_own(&self, id: JobId) -> Result<bool, StoreError> {
-        if self.started_at <= id.time() && now() < id.time() + SUBMIT_GRACE_MS {
-            // The submission may still be in progress.
-            return Ok(false);
-        }
         let Some(open) = self.copies.read::<Open>(id).await? else { return Ok(false) };
-        if open.head.holder != self.copies.own() {
+        let created_at = open.head.created_at;
+        let may_be_submitting = self.started_at <= created_at && now() < created_at + SUBMIT_GRACE_MS;
+        if open.head.holder != self.copies.own() || may_be_submitting {
             return Ok(false);
         }
-        if self.store.file_created_at() <= id.time() {
+        if self.store.file_created_at() <= created_at {
             self.copies.delete_open(id).await?;
             return Ok(false);
         }

@@ -26,8 +26,7 @@ use lineside_certs::{
 use lineside_member_config::Config;
 use lineside_mesh::Enrolment;
 use lineside_wire::{
-    Enrolled, Fault, FaultCode, JoinParams, NodeId, RenewExpiredParams, RenewParams, Role, SignedTrust,
-    WebParams,
+    Enrolled, Fault, FaultCode, JoinParams, NodeId, RenewExpiredParams, RenewParams, SignedTrust, WebParams,
 };
 use tokio::{
     sync::{oneshot, watch},
@@ -474,7 +473,7 @@ impl CaWorker {
     }
 
     fn admin(&self, authority: &Authority, name: String, now: SystemTime) -> Result<Credentials, Fault> {
-        let issued = authority.issue(&Subject::new(Role::Admin, name), now);
+        let issued = authority.issue(&Subject::local_admin(self.node, name), now);
         let issued = issued.map_err(|error| command_fault(&error))?;
         let identity = Identity::of(&issued);
         let broken = |_| Fault::new(FaultCode::Internal, "the CA issued a certificate that cannot be used");

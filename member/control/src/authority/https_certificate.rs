@@ -5,6 +5,7 @@ pub mod manager;
 mod names;
 mod renewal_plan;
 mod request;
+mod url;
 
 use std::{
     sync::Arc,
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 use crate::error::{FailureKind, MemberError, OrFail as _};
 use files::{CertificateFiles, FileWatch};
 use renewal_plan::RenewalPlan;
+pub use url::GatewayUrl;
 
 /// Holds the HTTPS certificate issued by the cluster's CA. Relative to the data directory.
 const DIRECTORY: &str = "web";
@@ -63,7 +65,7 @@ pub fn open(config: &Config, credentials: &Credentials) -> Result<Option<HttpsCe
             watched.set_validity(certified.validity());
             (Some(certified), Source::Files(watched))
         }
-        Tls::Cluster => {
+        Tls::Auto | Tls::Cluster => {
             let directory = config.data_dir().join(DIRECTORY);
             let stored = WebCertificate::load(&directory).or_fail(
                 FailureKind::Config,
@@ -161,7 +163,7 @@ mod tests {
         let web = open(&config, &credentials).expect("nothing is needed").expect("there is HTTPS");
         assert!(web.certified.is_none());
         let Source::Cluster { plan, .. } = web.source else { panic!("of the cluster") };
-        let wanted = names::wanted(&config, std::net::Ipv4Addr::LOCALHOST.into());
+        let wanted = names::wanted(&config.gateway, std::net::Ipv4Addr::LOCALHOST.into());
         assert!(plan.is_due(&wanted, credentials.clock().now(), Instant::now()));
     }
 }

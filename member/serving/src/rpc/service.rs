@@ -29,6 +29,7 @@ use lineside_certs::{Credentials, roles};
 use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
 use lineside_member_control::{
+    authority::https_certificate::GatewayUrl,
     authority::{ca_worker::CaHandle, hosts, login},
     cluster::{local_member::LocalMember, resources::ResourceMeter, state::ClusterState},
     cordon::OperatorRpc,
@@ -91,7 +92,7 @@ pub struct MemberService {
     pub records: OnceLock<Weak<records::Directory>>,
     /// Set like `stations`, and weak for the same reason. On every member.
     pub keepers: OnceLock<Weak<records::Keepers>>,
-    /// Scans the data directory for `member.holdings`.
+    /// Reads files for `member.holdings` and `member.url`.
     pub(super) files: FileWorker,
     /// The calls that the gateway is serving, which shutdown waits for.
     pub calls: TaskTracker,
@@ -112,6 +113,12 @@ impl Service for MemberService {
             roles::MEMBER_LINKS => match self.cluster_state.get() {
                 Some(cluster_state) => respond(call, &cluster_state.links()),
                 None => reject(call, &starting()),
+            },
+            roles::MEMBER_URL => match self.gateway.get().zip(self.local.state().http) {
+                Some((gateway, http)) => {
+                    GatewayUrl::serve(call, Arc::clone(&gateway.shared().config()), http, self.files.clone())
+                }
+                None => reject(call, &Fault::new(FaultCode::MethodNotFound, "this member has no gateway")),
             },
             roles::LOGIN_CREATE => self.login(call),
             method::TRUST_GET => self.trust(call),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lineside_certs::roles;
 use lineside_gateway::stations::{ImageHead, ImageParams, StationBackend as _, TriggerParams};
 use lineside_mesh::{Destination, Incoming, Outbound, Served};
-use lineside_wire::{Empty, Fault, FaultCode, PayloadBuilder, decode_part};
+use lineside_wire::{Empty, Fault, FaultCode, PayloadBuilder, RequestClient, decode_part};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -19,6 +19,9 @@ use super::{
 pub(super) struct Forward {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) trigger: Option<TriggerParams>,
+    /// The client of `trigger`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) client: Option<RequestClient>,
     /// Whether the sender has chosen this member of a pair as the active one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_chosen: bool,
@@ -52,12 +55,14 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
         let outcome = match decode_part(&call.params) {
             // A gateway of an earlier release, or one without the station's settings, does not know that this is a
             // pair.
-            Ok(Forward { trigger: Some(params), is_chosen: false, .. })
+            Ok(Forward { trigger: Some(params), client, is_chosen: false, .. })
                 if directory.has_pair(&params.station) =>
             {
-                directory.trigger(params, &|_| true).await
+                directory.trigger(TriggerParams { client, ..params }, &|_| true).await
             }
-            Ok(Forward { trigger: Some(params), .. }) => directory.trigger_here(params).await,
+            Ok(Forward { trigger: Some(params), client, .. }) => {
+                directory.trigger_here(TriggerParams { client, ..params }).await
+            }
             Ok(Forward { image: Some(params), .. }) => match directory.image_here(&params) {
                 Ok(image) => {
                     let (mut payload, (head, file)) = (PayloadBuilder::new(), image.unzip());

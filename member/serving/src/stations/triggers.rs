@@ -29,10 +29,10 @@ const RESULT_GRACE: Duration = Duration::from_millis(500);
 impl Directory {
     pub(super) async fn trigger_here(
         &self,
-        TriggerParams { station, part, recipe }: TriggerParams,
+        TriggerParams { station, part, recipe, client }: TriggerParams,
     ) -> Result<Value, Fault> {
         let handle = self.handle(&station)?;
-        let inspection = handle.trigger(part.map(String::from), recipe).await.map_err(|error| {
+        let inspection = handle.trigger(part.map(String::from), recipe, client).await.map_err(|error| {
             let code = match error {
                 TriggerError::Busy => FaultCode::Busy,
                 TriggerError::PlcOnly | TriggerError::CameraOnly => FaultCode::InvalidRequest,
@@ -67,7 +67,12 @@ impl Directory {
                 format!("the result of station {station} was lost ({why}): treat the part as not OK"),
             )
         };
-        let forward = Forward { trigger: Some(params), is_chosen: deadline.is_some(), ..Forward::default() };
+        let forward = Forward {
+            client: params.client.clone(),
+            trigger: Some(params),
+            is_chosen: deadline.is_some(),
+            ..Forward::default()
+        };
         let limit = deadline.map_or(TRIGGER_TIMEOUT, |deadline| deadline + RESULT_GRACE);
         match timeout(limit, self.mesh.call(to, Outbound::new(roles::STATIONS_FORWARD, forward))).await {
             Ok(Ok(reply)) => serde_json::from_slice(&reply.payload).map_err(|error| lost(&error.to_string())),

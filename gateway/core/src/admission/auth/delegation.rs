@@ -57,7 +57,7 @@ impl Auth {
     pub fn delegation(&self, caller: &Caller) -> Delegation {
         let own = match &caller.who {
             Who::Key(key) => Some(Arc::clone(key)),
-            Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
+            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => None,
         };
         let config = self.config.get();
         Delegation {

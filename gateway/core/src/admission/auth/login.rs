@@ -23,7 +23,7 @@ use super::{
     Auth, Caller, LoginResponse, Origin, UNAUTHENTICATED, Who, seconds,
     sessions::{SESSION_LIFETIME, Sessions, User},
 };
-use crate::{errors::Rejection, transport::proxies};
+use crate::{config::Tls, errors::Rejection, transport::proxies};
 
 /// The lifetime of the startup login: long enough to set up a cluster, and too short to be a risk in a browser's
 /// history.
@@ -98,7 +98,7 @@ impl Auth {
             code,
             expires,
             http: http.to_string(),
-            tls: self.config.get().tls,
+            tls: Some(self.config.get().tls).filter(|tls| *tls != Tls::Auto).unwrap_or(Tls::Cluster),
             lacks_passphrase: false,
             role: role.into(),
         }
@@ -147,7 +147,7 @@ impl Auth {
         let startup = self
             .login
             .startup(id, now)
-            .filter(|_| proxies::is_from_here(self.config.get().http.ip(), origin.address, headers));
+            .filter(|_| proxies::is_from_here(&self.config.get(), origin.address, headers));
         startup.or_else(|| self.login.sessions().get(id, now)).filter(|known| presented.is(known))
     }
 

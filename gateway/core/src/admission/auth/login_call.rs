@@ -28,7 +28,7 @@ pub struct LoginResponse {
     pub expires: u64,
     /// The gateway's address for other machines.
     pub http: String,
-    /// The source of the gateway's HTTPS certificate.
+    /// The source of the gateway's HTTPS certificate. Never `auto`, which 0.7.0 cannot read.
     pub tls: Tls,
     /// Keys that the session creates end with it, for lack of the CA key's passphrase.
     #[serde(default)]

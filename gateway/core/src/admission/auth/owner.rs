@@ -1,15 +1,19 @@
-//! Ownership and visibility of jobs.
+//! Who a caller is: as the owner of what it stores, and in records and logs.
 
 use std::net::Ipv4Addr;
 
 use http::HeaderMap;
+use lineside_certs::ApiKeyId;
 use lineside_jobs::Owner;
-use lineside_wire::{Role, gateway_method};
+use lineside_wire::{RequestClient, Role, gateway_method};
 
 use super::{Caller, Who};
-use crate::admission::{
-    egress::Egress,
-    limit::{Batch, ClientKey},
+use crate::{
+    admission::{
+        egress::Egress,
+        limit::{Batch, ClientKey},
+    },
+    transport::proxies,
 };
 
 impl Caller {
@@ -17,7 +21,7 @@ impl Caller {
     /// or the client of another gateway.
     pub fn internal(who: Who) -> Self {
         Self {
-            address: Ipv4Addr::LOCALHOST.into(),
+            address: Ipv4Addr::UNSPECIFIED.into(),
             who,
             charged: ClientKey::Paid,
             batch: None,
@@ -26,10 +30,16 @@ impl Caller {
         }
     }
 
-    /// Sets the caller's egress restrictions from `headers`.
+    /// Returns the headers in which a job's stored request keeps the caller's address and egress restrictions.
+    pub fn stored_headers(&self) -> impl Iterator<Item = (String, String)> + use<> {
+        self.egress().stored().chain([(proxies::FORWARDED_FOR.to_string(), self.address.to_string())])
+    }
+
+    /// Restores what [`Self::stored_headers`] has kept.
     #[must_use]
-    pub fn with_headers(self, headers: &HeaderMap) -> Self {
-        Self { egress: Egress::of(headers), ..self }
+    pub fn with_stored(self, headers: &HeaderMap) -> Self {
+        let address = proxies::last_hop(headers).unwrap_or(self.address);
+        Self { address, egress: Egress::of(headers), ..self }
     }
 
     /// Returns the caller for the calls of one batch, of which `paid` are already charged.
@@ -59,22 +69,29 @@ impl Caller {
         match &self.who {
             Who::Key(key) => &key.name,
             Who::Certificate(peer) => &peer.name,
-            Who::Anonymous | Who::Internal { .. } => "",
+            Who::Anonymous(_) | Who::Internal { .. } => "",
         }
     }
 
-    /// Returns the API key in `headers`, if the cluster did not issue it and the caller has no certificate.
-    pub(crate) fn unverified_name<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
-        super::presented_key(headers).filter(|_| matches!(self.who, Who::Anonymous))
+    /// Describes the caller for a record or a log. `None` for the member itself, as for a station's request.
+    pub fn client(&self) -> Option<RequestClient> {
+        let (name, id) = match &self.who {
+            Who::Key(key) => (Some(key.name.clone()), Some(ApiKeyId(*key.id).to_string())),
+            Who::Certificate(peer) => (Some(peer.name.clone()), Some(peer.node.to_string())),
+            Who::Internal { owner: Owner::Certificate(node), .. } => (None, Some(node.to_string())),
+            // An unverified name may be another service's secret.
+            Who::Anonymous(_) | Who::Internal { .. } => (None, None),
+        };
+        let address = Some(self.address.to_canonical()).filter(|address| !address.is_unspecified());
+        (id.is_some() || address.is_some()).then_some(RequestClient { name, id, address })
     }
 
-    /// Returns the owner of the jobs that the caller submits.
+    /// Returns the owner of what the caller stores.
     pub fn owner(&self) -> Owner {
         match &self.who {
-            Who::Anonymous => Owner::Anybody,
             Who::Key(key) => Owner::Key(*key.id),
             Who::Certificate(peer) => Owner::Certificate(peer.node),
-            Who::Internal { owner, .. } => *owner,
+            Who::Anonymous(owner) | Who::Internal { owner, .. } => *owner,
         }
     }
 
@@ -82,7 +99,7 @@ impl Caller {
     /// or a key with `jobs.all` and all models.
     pub fn is_operator(&self) -> bool {
         match &self.who {
-            Who::Anonymous => false,
+            Who::Anonymous(_) => false,
             Who::Key(key) => key.may_call(gateway_method::JOBS_ALL) && !self.is_scoped(),
             Who::Certificate(peer) => peer.role != Role::Client,
             Who::Internal { is_operator, .. } => *is_operator,
@@ -95,12 +112,14 @@ impl Caller {
             Who::Key(key) => key.is_local_only(),
             // Another gateway passes on only the id of a key, so its restriction is assumed.
             Who::Internal { owner, .. } => matches!(owner, Owner::Key(_)),
-            Who::Anonymous | Who::Certificate(_) => false,
+            Who::Anonymous(_) | Who::Certificate(_) => false,
         }
     }
 
-    /// Whether the caller may see a job of this owner.
+    /// Whether the caller may use a job, file or batch of this owner, whose id it has.
+    ///
+    /// Without a key, the id is the proof: such a client's address can change, and differ from gateway to gateway.
     pub fn sees(&self, owner: Owner) -> bool {
-        self.is_operator() || self.owner() == owner
+        !owner.is_verified() || self.owner() == owner || self.is_operator()
     }
 }

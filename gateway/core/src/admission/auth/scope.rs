@@ -20,7 +20,7 @@ impl Caller {
     pub fn sees_model(&self, model: &str) -> bool {
         match &self.who {
             Who::Key(key) => key.may_use(model),
-            Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => true,
+            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => true,
         }
     }
 

@@ -3,7 +3,10 @@ use lineside_certs::WholeApiKey;
 use lineside_wire::wall_clock;
 
 use super::*;
-use crate::{config::GatewayConfig, gateway::shared::Shared};
+use crate::{
+    config::{GatewayConfig, KeysMode},
+    gateway::shared::Shared,
+};
 
 const TEXT: &str = "lsk_1a1a1a1a1a1a1a1a_BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc";
 
@@ -29,6 +32,10 @@ fn head(rows: &[(&'static str, &str)]) -> HeaderMap {
     rows.iter().map(row).collect()
 }
 
+fn optional_keys() -> GatewayConfig {
+    GatewayConfig { keys: KeysMode::Optional, ..GatewayConfig::default() }
+}
+
 fn origin() -> Origin {
     Origin { address: IpAddr::from([10, 0, 0, 7]), certificate: None }
 }
@@ -43,25 +50,6 @@ fn certificate(role: Role) -> Arc<PeerIdentity> {
         serial: "01".to_owned(),
         generation: 1,
     })
-}
-
-#[test]
-fn a_key_is_found_wherever_clients_put_it() {
-    let name = HeaderMap::new();
-    assert_eq!(presented_key(&name), None);
-    let bearer = format!("bearer  {TEXT} ");
-    for rows in [
-        &[("x-api-key", TEXT)][..],
-        &[("authorization", &bearer)],
-        &[("x-api-key", "the proxy"), ("authorization", &bearer)],
-        &[("x-api-key", TEXT), ("authorization", "Bearer sk-unused")],
-    ] {
-        assert_eq!(presented_key(&head(rows)), Some(TEXT.as_bytes()), "{rows:?}");
-    }
-    assert_eq!(presented_key(&head(&[("authorization", "Bearer sk-unused")])), Some(&b"sk-unused"[..]));
-    for nothing in [("authorization", "Basic bGluZQ=="), ("authorization", "Bearer "), ("x-api-key", " ")] {
-        assert_eq!(presented_key(&head(&[nothing])), None, "{nothing:?}");
-    }
 }
 
 #[test]
@@ -82,7 +70,7 @@ fn a_key_is_valid_until_its_end_and_only_whole() {
 #[test]
 fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
     let caller = |methods: &[&str]| {
-        let shared = Shared::new(GatewayConfig::default());
+        let shared = Shared::new(optional_keys());
         shared.auth.set_keys(vec![api_key(&["*"], methods)]);
         let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
         let job = Caller::internal(Who::Key(shared.auth.key_of([0x1a; 8]).unwrap()));
@@ -92,7 +80,7 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
     assert_eq!(caller(&["models.list", "local-only"]), (true, true, false));
     assert_eq!(caller(&["*"]), (false, false, true));
     let forwarded = |owner| Caller::internal(Who::Internal { owner, is_operator: false }).is_local_only();
-    assert!(forwarded(Owner::Key([0x1a; 8])) && !forwarded(Owner::Anybody));
+    assert!(forwarded(Owner::Key([0x1a; 8])) && !forwarded(Owner::Loopback));
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +101,7 @@ async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
 
 #[test]
 fn callers_are_their_certificate_then_their_key_then_their_name_then_their_address() {
-    let shared = Shared::new(GatewayConfig::default());
+    let shared = Shared::new(optional_keys());
     shared.auth.set_keys(vec![api_key(&["*"], &["infer"])]);
     let caller =
         |origin: &Origin, rows: &[(&'static str, &str)]| shared.auth.caller(origin, &head(rows)).unwrap();
@@ -123,15 +111,15 @@ fn callers_are_their_certificate_then_their_key_then_their_name_then_their_addre
     assert!(matches!(keyed.who, Who::Key(key) if key.name == "press-7"));
     assert_eq!(keyed.charged, ClientKey::Key([0x1a; 8]));
     let named = caller(&origin(), &[("authorization", "Bearer sk-unused")]);
-    assert!(matches!((named.who, named.charged), (Who::Anonymous, ClientKey::Name { .. })));
+    assert!(matches!((named.who, named.charged), (Who::Anonymous(_), ClientKey::Name { .. })));
     let anonymous = caller(&origin(), &[]);
-    assert!(matches!((anonymous.who, anonymous.charged), (Who::Anonymous, ClientKey::Address(_))));
+    assert!(matches!((anonymous.who, anonymous.charged), (Who::Anonymous(_), ClientKey::Address(_))));
 }
 
 #[test]
 fn behind_a_trusted_proxy_a_client_is_where_the_proxy_says() {
     let trusted_proxies = vec!["10.0.0.7".parse().expect("a network")];
-    let shared = Shared::new(GatewayConfig { trusted_proxies, ..GatewayConfig::default() });
+    let shared = Shared::new(GatewayConfig { trusted_proxies, ..optional_keys() });
     let forwarded = head(&[("x-forwarded-for", "192.0.2.9")]);
     assert_eq!(shared.auth.caller(&origin(), &forwarded).unwrap().address, IpAddr::from([192, 0, 2, 9]));
     let untrusted = Origin { address: IpAddr::from([10, 0, 0, 8]), ..origin() };
@@ -140,8 +128,8 @@ fn behind_a_trusted_proxy_a_client_is_where_the_proxy_says() {
 
 #[test]
 fn what_is_required_can_change_while_the_gateway_is_open() {
-    let shared = Shared::new(GatewayConfig::default());
-    let config = GatewayConfig { keys: KeysMode::Required, ..GatewayConfig::default() };
+    let shared = Shared::new(optional_keys());
+    let config = GatewayConfig { keys: KeysMode::Required, ..optional_keys() };
     assert!(shared.auth.caller(&origin(), &HeaderMap::new()).is_ok());
     shared.reload(config);
     let refused = shared.auth.caller(&origin(), &head(&[("x-api-key", "press")])).unwrap_err();
@@ -151,7 +139,7 @@ fn what_is_required_can_change_while_the_gateway_is_open() {
 
 #[test]
 fn a_key_may_what_it_says_and_is_told_what_it_lacks() {
-    let shared = Shared::new(GatewayConfig::default());
+    let shared = Shared::new(optional_keys());
     shared.auth.set_keys(vec![api_key(&["defect*"], &["infer", "models.l*"])]);
     let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
     let may = |permission, model| shared.auth.may(&caller, permission, model);
@@ -170,7 +158,7 @@ fn a_key_may_what_it_says_and_is_told_what_it_lacks() {
 
 #[test]
 fn a_key_that_is_revoked_loses_what_it_opened_before() {
-    let shared = Shared::new(GatewayConfig::default());
+    let shared = Shared::new(optional_keys());
     shared.auth.set_keys(vec![api_key(&["*"], &["*"])]);
     let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
     assert!(
@@ -185,7 +173,7 @@ fn a_key_that_is_revoked_loses_what_it_opened_before() {
 
 #[test]
 fn who_may_change_models_is_a_setting() {
-    let by = |control| Shared::new(GatewayConfig { model_control: control, ..GatewayConfig::default() });
+    let by = |control| Shared::new(GatewayConfig { model_control: control, ..optional_keys() });
     let who = |shared: &Shared, certificate: Option<Arc<PeerIdentity>>| {
         shared.auth.caller(&Origin { certificate, ..origin() }, &HeaderMap::new()).unwrap()
     };
@@ -222,7 +210,7 @@ fn a_board_whose_clock_starts_anew_takes_no_key_whose_time_is_over() {
     let clock = lineside_certs::Clock::reading(|| SystemTime::UNIX_EPOCH);
     let last_known = wall_clock() + std::time::Duration::from_secs(1_000_000);
     clock.learn(last_known);
-    let shared = Shared::with(GatewayConfig::default(), None, clock);
+    let shared = Shared::with(optional_keys(), None, clock);
     let expiry = seconds(last_known);
     let authenticate = || shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)]));
     shared.auth.set_keys(vec![ApiKey { expires: Some(expiry - 1), ..api_key(&["*"], &["infer"]) }]);
@@ -242,7 +230,7 @@ fn every_permission_goes_by_methods_that_a_key_can_be_allowed() {
 
 #[tokio::test(start_paused = true)]
 async fn guesses_cost_and_a_valid_key_is_not_shut_out_by_them() {
-    let shared = Shared::new(GatewayConfig::default());
+    let shared = Shared::new(optional_keys());
     shared.auth.set_keys(vec![api_key(&["*"], &["infer"])]);
     let guess = |text: &str| shared.auth.caller(&origin(), &head(&[("x-api-key", text)]));
     let wrong = TEXT.replace("_Bw", "_Cw");

@@ -69,7 +69,7 @@ impl RateLimits {
                 keys = self.keys.load();
                 keys.limiter(*key.id)
             }
-            Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
+            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => None,
         };
         let model_key = |name: &str, has_bucket: &dyn Fn(ClientKey) -> bool| {
             let key = ClientKey::Model(self.names.hash(name.as_bytes()));

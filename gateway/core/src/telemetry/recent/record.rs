@@ -1,19 +1,16 @@
 //! The record of one request, for the lists of recent requests, the access log and traces.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use http::StatusCode;
-use lineside_certs::ApiKeyId;
-use lineside_wire::{Fault, FaultCode, NodeId};
+use lineside_jobs::Owner;
+use lineside_wire::{Fault, FaultCode, NodeId, RequestClient};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
-    admission::{
-        auth::{Caller, Who},
-        results::RequestResult,
-    },
+    admission::results::RequestResult,
     errors::{self, Rejection},
     flight::{Flight, attempts::FailedAttempts, source::Source},
     telemetry::metrics::CLIENT_GONE,
@@ -66,48 +63,14 @@ impl RequestKind {
     }
 }
 
-/// The client that sent a request. Contains no secrets.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, JsonSchema)]
-#[non_exhaustive]
-pub struct RequestClient {
-    /// The name of the client's API key or certificate.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-    /// The id of the API key, or of the certificate's holder.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
-    /// The client's IP address. Behind a trusted proxy, the address that the proxy forwards.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<String>")]
-    pub address: Option<IpAddr>,
-}
-
-impl RequestClient {
-    /// Returns `None` for the member itself, as for a station's request.
-    pub fn of(caller: &Caller) -> Option<Self> {
-        let (name, id) = match &caller.who {
-            Who::Key(key) => Some((key.name.clone(), ApiKeyId(*key.id).to_string())),
-            Who::Certificate(peer) => Some((peer.name.clone(), peer.node.to_string())),
-            // An unverified name may be another service's secret.
-            Who::Anonymous => None,
-            Who::Internal { .. } => return None,
-        }
-        .unzip();
-        Some(Self {
-            name,
-            id,
-            address: Some(caller.address.to_canonical()).filter(|address| !address.is_unspecified()),
-        })
-    }
-}
-
 /// One request and its outcome.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct RequestRecord {
     /// A sequence number that increases with every request, even across restarts.
     pub number: u64,
-    /// The request's `X-Request-Id`, followed by the message's id on a connection that carries many.
+    /// The request's `X-Request-Id`, followed by the message's id on a connection that carries many. Empty
+    /// for other clients without `requests.get`.
     pub id: String,
     /// The other ids that the client gave the request. A long one is truncated, and ends with an ellipsis.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -126,6 +89,9 @@ pub struct RequestRecord {
     /// The request's client. Shown to that client, and to callers with `requests.get`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<RequestClient>,
+    /// Tells the client's own requests from those of others.
+    #[serde(skip)]
+    pub owner: Owner,
     pub kind: RequestKind,
     /// Every kind that applies: a request can be slow or retried, whatever its outcome.
     pub kinds: Vec<RequestKind>,

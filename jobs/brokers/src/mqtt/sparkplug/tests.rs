@@ -19,7 +19,7 @@ async fn requests_beyond_the_limit_are_rejected_and_do_not_pile_up() {
         sparkplug: Some("leipzig".to_owned()),
         ..BrokerConfig::default()
     };
-    let (health, leaving, owner) = (Arc::default(), CancellationToken::new(), Owner::Anybody);
+    let (health, leaving, owner) = (Arc::default(), CancellationToken::new(), Owner::Loopback);
     let models = TestModels::default();
     let state = SessionState {
         config: &config,

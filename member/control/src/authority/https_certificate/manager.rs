@@ -167,7 +167,10 @@ impl HttpsCertificateManager {
         };
         let identity = self.parts.credentials.identity();
         let at = Instant::now();
-        let names = names::wanted(&self.parts.settings.borrow(), self.parts.local.state().address.ip());
+        let own = self.parts.local.state();
+        // A member that only its own machine can join may still serve clients on others.
+        let advertised = own.http.filter(|_| own.address.ip().is_loopback()).unwrap_or(own.address);
+        let names = names::wanted(&self.parts.settings.borrow().gateway, advertised.ip());
         if !plan.is_due(&names, self.parts.credentials.clock().now(), at) {
             return;
         }

@@ -6,19 +6,20 @@ use std::{
 };
 
 use lineside_certs::WebName;
-use lineside_member_config::{Config, host_name};
+use lineside_gateway::GatewayConfig;
+use lineside_member_config::host_name;
 
 /// Returns the names to request: the configured or default ones, plus the virtual IP and its name.
 ///
 /// The defaults are the host name, also under `.local`, the advertised address and loopback. Names that the CA may not
 /// sign are omitted.
-pub(super) fn wanted(config: &Config, advertised: IpAddr) -> BTreeSet<WebName> {
-    let mut names: BTreeSet<WebName> = match &config.gateway.tls_names {
+pub(super) fn wanted(gateway: &GatewayConfig, advertised: IpAddr) -> BTreeSet<WebName> {
+    let mut names: BTreeSet<WebName> = match &gateway.tls_names {
         // Each name was parsed when the settings were validated.
         Some(names) => names.iter().filter_map(|name| name.parse().ok()).collect(),
-        None => default_names(&host_name(), advertised, config.gateway.http.ip()),
+        None => default_names(&host_name(), advertised, gateway.http.ip()),
     };
-    names.extend(config.gateway.virtual_names().filter_map(|name| name.parse::<WebName>().ok()));
+    names.extend(gateway.virtual_names().filter_map(|name| name.parse::<WebName>().ok()));
     names
 }
 
@@ -32,6 +33,8 @@ fn default_names(host: &str, advertised: IpAddr, served: IpAddr) -> BTreeSet<Web
 
 #[cfg(test)]
 mod tests {
+    use lineside_member_config::Config;
+
     use super::*;
 
     fn texts(names: &BTreeSet<WebName>) -> Vec<String> {
@@ -64,18 +67,21 @@ mod tests {
         let mut config = Config::default();
         config.gateway.virtual_ip = Some([10, 0, 0, 100].into());
         config.gateway.virtual_ip_name = Some("vision.lan".to_owned());
-        let names = texts(&wanted(&config, [10, 0, 0, 7].into()));
+        let names = texts(&wanted(&config.gateway, [10, 0, 0, 7].into()));
         for name in ["10.0.0.7", "10.0.0.100", "localhost", "vision.lan"] {
             assert!(names.contains(&name.to_owned()), "{name} in {names:?}");
         }
         config.gateway.tls_names = Some(vec!["press.lan".to_owned()]);
-        assert_eq!(texts(&wanted(&config, [10, 0, 0, 7].into())), ["10.0.0.100", "press.lan", "vision.lan"]);
+        assert_eq!(
+            texts(&wanted(&config.gateway, [10, 0, 0, 7].into())),
+            ["10.0.0.100", "press.lan", "vision.lan"]
+        );
     }
 
     #[test]
     fn what_is_set_is_wanted_and_nothing_else() {
         let mut config = Config::default();
         config.gateway.tls_names = Some(vec!["gateway.lan".to_owned(), "10.0.0.7".to_owned()]);
-        assert_eq!(texts(&wanted(&config, [10, 9, 9, 9].into())), ["10.0.0.7", "gateway.lan"]);
+        assert_eq!(texts(&wanted(&config.gateway, [10, 9, 9, 9].into())), ["10.0.0.7", "gateway.lan"]);
     }
 }

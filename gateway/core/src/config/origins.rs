@@ -66,7 +66,7 @@ pub fn is_origin_pattern(entry: &str) -> bool {
 }
 
 /// Whether one of `entries` matches the value of an `Origin` header.
-pub(super) fn is_listed(origin: &str, entries: &[String]) -> bool {
+pub fn is_listed(origin: &str, entries: &[String]) -> bool {
     let origin = Parts::split(origin);
     // Any page can become `null` in a sandboxed frame, so only an entry for all pages matches that.
     let matches =
