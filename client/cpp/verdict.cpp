@@ -64,6 +64,7 @@ private:
         curl_easy_reset(curl.get());
         curl_easy_setopt(curl.get(), CURLOPT_URL, url.c_str());
         curl_easy_setopt(curl.get(), CURLOPT_PROXY, "");  // A proxy would get the key.
+        if (const char* ca = std::getenv("LINESIDE_CA")) curl_easy_setopt(curl.get(), CURLOPT_CAINFO, ca);
         curl_easy_setopt(curl.get(), CURLOPT_NOSIGNAL, 1L);
         curl_easy_setopt(curl.get(), CURLOPT_TIMEOUT_MS, timeout_ms);
         curl_easy_setopt(curl.get(), CURLOPT_HTTPHEADER, headers);

@@ -1,7 +1,7 @@
 /** Keys: the cluster's API keys, created, limited and revoked on the CA host. */
 
 import { h } from "./dom.js";
-import { call, changed, may, news, now } from "./live.js";
+import { call, changed, gatewayLink, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { expire, resource } from "./resource.js";
 import { command, confirmation, confirmButton, focus, formData, state, table, trouble } from "./widgets.js";
@@ -57,7 +57,7 @@ function setForm(next) {
 
 /** @param {{name: string, http?: string}[]} hosts */
 function elsewhere(hosts) {
-  const links = hosts.map(({ name, http }) => h("p", null, h("b", null, name), " ", http && h("a", { href: `${location.protocol}//${http}/#keys` }, t.openPage)));
+  const links = hosts.map(({ name, http }) => h("p", null, h("b", null, name), " ", http && h("a", { href: gatewayLink(http, "#keys") }, t.openPage)));
   return h("div", { class: "empty" }, h("p", null, t.keysElsewhere), links, command("lineside keys create --name NAME"));
 }
 

@@ -68,6 +68,26 @@ export const PREFIX = location.pathname.replace(/\/+$/, "");
 /** What precedes the gateway's paths. */
 export const ROOT = location.origin + PREFIX;
 
+export const CA_FILE = "lineside-ca.pem";
+export const SAVE_CA = `lineside certs ca > ${CA_FILE}`;
+
+/** @param {string} host With or without a port. */
+const isLoopback = (host) => /^((.+\.)?localhost|127(\.\d+){3}|\[::1\])(:\d+)?$/.test(host);
+
+export const IS_LOOPBACK = isLoopback(location.host);
+
+/** A proxy, which has its own certificate, is recognised by a path prefix or a default port. */
+export const IS_DIRECT = PREFIX === "" && location.port !== "";
+
+/** A gateway serves HTTPS on its HTTP port. */
+export const HTTPS_ROOT = `https://${location.host}`;
+
+/**
+ * The link to a view of another gateway. It uses HTTPS, unless this page already crosses the network without.
+ * @param {string} address @param {string} hash
+ */
+export const gatewayLink = (address, hash) => `${IS_LOOPBACK && !isLoopback(address) ? "https:" : location.protocol}//${address}/${hash}`;
+
 const KEY = `lineside${PREFIX}.key`;
 
 /** Marks a tab that reloads because the gateway has rejected its key. */

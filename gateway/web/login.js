@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { PREFIX, ask, call, changed, connect, isLoggedIn, isStorable, key, link, logIn, news, unstoreKey } from "./live.js";
+import { HTTPS_ROOT, IS_DIRECT, PREFIX, SAVE_CA, ask, call, changed, connect, isLoggedIn, isStorable, key, link, logIn, news, unstoreKey } from "./live.js";
 import { pause } from "./retry.js";
 import { tellTabs } from "./tabs.js";
 import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
@@ -64,12 +64,17 @@ export function loginDialog() {
       h("h2", { id: "login-title" }, t.logIn),
       trouble(linkError) ?? h("p", null, link.needsKey ? (link.isRejected ? t.keyRefused : t.needsKey) : t.loginWhy),
       h("div", { key: "link" }, h("p", { class: "small" }, t.loginCommand), command("lineside login"), h("p", { class: "small" }, t.engineerLogin), command(ENGINEER_LOGIN)),
+      !isSecureContext && plainWarning(),
       h("label", { key: "key" }, t.apiKey, input),
       h("p", { class: "small" }, t.keyPlace),
-      !isSecureContext && h("p", { class: "notice" }, shape("warn"), " ", t.noHttps),
       h("div", { class: "actions" }, h("button", { class: "main" }, t.logIn), !link.needsKey && h("button", { type: "button", class: "quiet", onclick: closeDialog }, t.cancel)),
     ),
   );
+}
+
+function plainWarning() {
+  const secure = IS_DIRECT && [" ", t.useHttps, " ", h("a", { href: `${HTTPS_ROOT}/${location.hash}` }, HTTPS_ROOT)];
+  return h("div", { key: "plain" }, h("p", { class: "notice" }, shape("warn"), " ", t.noHttps, secure), IS_DIRECT && [h("p", { class: "small" }, t.browserCa), command(SAVE_CA)]);
 }
 
 /** @param {Event} event */

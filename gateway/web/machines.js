@@ -3,7 +3,7 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { findings, isPresent, labelOf, machineState } from "./health.js";
-import { call, changed, isLoggedIn, isViewer, may, news, now } from "./live.js";
+import { call, changed, gatewayLink, isLoggedIn, isViewer, may, news, now } from "./live.js";
 import { command, confirmButton, confirmation, facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
 
@@ -126,7 +126,7 @@ function loadOf({ load }, isNode) {
 /** @param {import("./live.js").Row} row @param {import("./live.js").Member} member @param {boolean} isHere */
 function actions(row, member, isHere) {
   if (![CORDON, UNDRAIN, DRAIN].some(may) || member.draining) return null;
-  const page = member.http && !isHere && `${location.protocol}//${member.http}/#machines`;
+  const page = member.http && !isHere && gatewayLink(member.http, "#machines");
   // Nobody can make one machine empty another, but for the one with the authority's key.
   const canOrder = isHere || news.members?.members.some((one) => one.node === news.members?.answered_by && one.member?.authority);
   if (!canOrder) return h("p", { class: "small" }, t.ownOnly, " ", page && h("a", { href: page }, t.openPage));
@@ -184,7 +184,7 @@ function joinPanel(rows) {
     if (!isHere) {
       const { name, member } = holders[0];
       // Without that right, the page there would only name the command too.
-      const page = may("tokens.create") && member?.http && `${location.protocol}//${member.http}/#machines`;
+      const page = may("tokens.create") && member?.http && gatewayLink(member.http, "#machines");
       return [h("p", null, t.joinElsewhere(name), " ", page && h("a", { href: page }, t.openPage)), page ? byHand : byHand[1]];
     }
     if (!may("tokens.create")) return [h("p", null, t.joinNeedsKey), byHand];

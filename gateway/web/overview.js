@@ -4,7 +4,7 @@ import { kindOf } from "./alarms.js";
 import { bars, fitted, shape } from "./chart.js";
 import { h } from "./dom.js";
 import { byName, findings, isPresent, modelState, total } from "./health.js";
-import { call, changed, isViewer, link, may, news, now } from "./live.js";
+import { call, changed, gatewayLink, isViewer, link, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { changeModel } from "./models.js";
 import { pathView } from "./path.js";
@@ -69,7 +69,7 @@ export function troubles() {
 /** Links to the same view at the gateways that were there last. */
 export function otherGateways() {
   const others = news.members?.members.filter((row) => isPresent(row) && row.member?.http && row.node !== news.members?.answered_by) ?? [];
-  return others.length > 0 && h("span", { class: "gateways" }, t.otherGateways, others.map(({ name, member }) => h("a", { href: `//${member?.http}/${location.hash}` }, name)));
+  return others.length > 0 && h("span", { class: "gateways" }, t.otherGateways, others.map(({ name, member }) => h("a", { href: gatewayLink(member?.http ?? "", location.hash) }, name)));
 }
 
 /** @param {boolean} isWall */

@@ -78,7 +78,7 @@ function figure(record) {
 
 /** @param {PartRecord} record */
 function about(record) {
-  const { time_ms, station, recipe, recipe_revision, model, version, provider, precision, member, durations } = record;
+  const { time_ms, station, recipe, recipe_revision, model, version, provider, precision, member, client, durations } = record;
   return [
     why(record),
     corrected(record),
@@ -102,6 +102,7 @@ function about(record) {
       model !== "" && [t.model, h("a", { href: `#models/${encodeURIComponent(model)}` }, model)],
       version !== null && [t.version, version],
       typeof provider === "string" && [t.runsOn, precision ? `${provider} (${precision})` : provider],
+      client && [t.client, Object.values(client).join(", ")],
       [t.recordedOn, member],
       [t.duration, duration(durations.total_ms * 1000)],
     ),

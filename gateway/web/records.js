@@ -11,7 +11,7 @@ import { exact, score, t } from "./words.js";
 
 /**
  * @typedef {{id: string, member: string, time_ms: number, station: string | null, part: string | null, model: string,
- *   provider?: string | null, precision?: string | null,
+ *   provider?: string | null, precision?: string | null, client?: import("./live.js").Request["client"] | null,
  *   recipe?: number | null, recipe_revision?: string | null, image_buffered?: boolean, version: string | null, verdict: string, labels: {label: string, score: number | null}[], prediction: any,
  *   error: {code: string, message: string} | null, durations: {total_ms: number}, image: {media_type: string, bytes: number} | null,
  *   no_image: string | null, correction: {by: string, time_ms: number, verdict: string, label: string | null} | null}} PartRecord

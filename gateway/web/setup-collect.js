@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { ask, call, changed, may } from "./live.js";
+import { ask, call, changed, gatewayLink, may } from "./live.js";
 import { getRecords, hasImage, partsLink, queryOf, recordPath, unreachable } from "./records.js";
 import { expire, resource } from "./resource.js";
 import { pause } from "./retry.js";
@@ -74,7 +74,7 @@ export const offers = (setup) => [earlierImages(setup), imagesElsewhere(setup), 
 function imagesElsewhere({ teaching }) {
   /** @type {{member: string, http: string | null, images: number | null}[]} */
   const others = teaching.data?.elsewhere ?? [];
-  const lines = others.map(({ member, http, images }) => h("p", null, images === null ? t.imagesMaybeAt(member) : t.imagesAt(images, member), " ", http && h("a", { href: `//${http}/${location.hash}` }, http)));
+  const lines = others.map(({ member, http, images }) => h("p", null, images === null ? t.imagesMaybeAt(member) : t.imagesAt(images, member), " ", http && h("a", { href: gatewayLink(http, location.hash) }, http)));
   return lines.length > 0 && h("div", { key: "elsewhere", class: "panel" }, lines);
 }
 

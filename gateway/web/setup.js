@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { call, may, news } from "./live.js";
+import { call, gatewayLink, may, news } from "./live.js";
 import { ENGINEER_LOGIN, engineerHint } from "./login.js";
 import { resource } from "./resource.js";
 import * as camera from "./setup-camera.js";
@@ -99,6 +99,6 @@ function standing(draft, step) {
 
 /** @param {string} station @param {{name: string, http?: string}[]} hosts */
 function elsewhere(station, hosts) {
-  const links = hosts.map(({ name, http }) => h("p", null, h("b", null, name), " ", http && h("a", { href: `${location.protocol}//${http}/${setupLink(station)}` }, t.openPage)));
+  const links = hosts.map(({ name, http }) => h("p", null, h("b", null, name), " ", http && h("a", { href: gatewayLink(http, setupLink(station)) }, t.openPage)));
   return h("div", { class: "empty" }, h("p", null, t.setupElsewhere), links, h("p", null, t.runThere), command(hosts.some(({ http }) => http) ? ENGINEER_LOGIN : "lineside config push stations.toml"));
 }

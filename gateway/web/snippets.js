@@ -1,7 +1,7 @@
 /** The same request from programs: each runs as it stands. */
 
 import { h } from "./dom.js";
-import { ROOT, changed, key } from "./live.js";
+import { CA_FILE, HTTPS_ROOT, IS_DIRECT, IS_LOOPBACK, ROOT, SAVE_CA, changed, key } from "./live.js";
 import { quoted } from "./health.js";
 import { command } from "./widgets.js";
 import { DOCUMENTS, QUERY, TEXT, exampleRow, routeOf, specOf } from "./tasks.js";
@@ -9,7 +9,11 @@ import { t } from "./words.js";
 
 const LANGUAGES = ["curl", "Python", "Rust"];
 
+const MAY_USE_CA = IS_DIRECT && (!IS_LOOPBACK || location.protocol === "https:");
+
 let language = LANGUAGES[0];
+/** As with default settings. The page cannot tell whether HTTPS is off, or has a certificate of another CA. */
+let usesCa = MAY_USE_CA;
 
 /** @param {import("./live.js").Model} model */
 export function snippets(model) {
@@ -22,7 +26,16 @@ export function snippets(model) {
       ...LANGUAGES.map((name) => h("button", { "aria-pressed": String(name === language), onclick: () => choose(name) }, name)),
     ),
     command(written(language, example), language),
+    MAY_USE_CA && h("label", { class: "radio" }, h("input", { type: "checkbox", checked: usesCa, onchange: toggleCa }), t.withClusterCa),
+    h("p", { class: "small" }, IS_LOOPBACK ? t.keyForOthers : t.keyForSnippet),
+    command("lineside keys create --name NAME"),
+    usesCa && [h("p", { class: "small" }, t.caForSnippet), command(SAVE_CA)],
   ];
+}
+
+function toggleCa() {
+  usesCa = !usesCa;
+  changed();
 }
 
 /** @param {string} name */
@@ -87,19 +100,19 @@ function sample(tensor) {
 
 /** @param {string} language @param {Example} example */
 function written(language, { path, json, file, zeros }) {
-  const url = ROOT + path;
-  const needsKey = Boolean(key());
+  const url = (usesCa ? HTTPS_ROOT : ROOT) + path;
+  const needsKey = Boolean(key()) || !IS_LOOPBACK;
   const raw = "Inference-Header-Content-Length";
   if (language === "curl") {
-    const head = (needsKey ? ' -H "X-Api-Key: $LINESIDE_KEY"' : "") + (zeros ? ` -H "${raw}: 0"` : "");
+    const head = (usesCa ? ` --cacert ${CA_FILE}` : "") + (needsKey ? ' -H "X-Api-Key: $LINESIDE_KEY"' : "") + (zeros ? ` -H "${raw}: 0"` : "");
     if (zeros) return `head -c ${zeros} /dev/zero | curl -s ${quoted(url)}${head} --data-binary @- -o answer.bin`;
     return `curl -s ${quoted(url)}${head} ${file ? `--data-binary @${file}` : `-d ${quoted(JSON.stringify(json))}`}`;
   }
   if (language === "Python") {
     const content = zeros ? `bytes(${zeros})` : file ? `open("${file}", "rb").read()` : `json.dumps(${python(json)}).encode()`;
     const heads = [needsKey && '"X-Api-Key": os.environ["LINESIDE_KEY"]', zeros && `"${raw}": "0"`].filter(Boolean);
-    const answer = "urllib.request.urlopen(request)";
-    return `import json, ${needsKey ? "os, " : ""}urllib.request
+    const answer = `urllib.request.urlopen(request${usesCa ? `, context=ssl.create_default_context(cafile="${CA_FILE}")` : ""})`;
+    return `import json, ${needsKey ? "os, " : ""}${usesCa ? "ssl, " : ""}urllib.request
 
 request = urllib.request.Request("${url}", ${content}${heads.length > 0 ? `, {${heads.join(", ")}}` : ""})
 print(${zeros ? `${answer}.read()[:1000]` : `json.load(${answer})`})`;
@@ -107,9 +120,13 @@ print(${zeros ? `${answer}.read()[:1000]` : `json.load(${answer})`})`;
   const heads = [needsKey && '.header("X-Api-Key", std::env::var("LINESIDE_KEY")?)', zeros && `.header("${raw}", "0")`];
   const send = zeros ? `.send(&vec![0; ${zeros}][..])?` : file ? `.send(&std::fs::read("${file}")?[..])?` : `.send_json(serde_json::json!(${JSON.stringify(json)}))?`;
   const print = zeros ? `println!("{} bytes", answer.body_mut().read_to_vec()?.len());` : `println!("{}", answer.body_mut().read_json::<serde_json::Value>()?);`;
-  return `// cargo add serde_json; cargo add ureq --no-default-features --features json
+  const agent = `let ca = ureq::tls::Certificate::from_pem(&std::fs::read("${CA_FILE}")?)?;
+    let tls = ureq::tls::TlsConfig::builder().root_certs([ca].into()).build();
+    let agent = ureq::Agent::config_builder().tls_config(tls).build().new_agent();
+    `;
+  return `// cargo add serde_json; cargo add ureq ${url.startsWith("https:") ? "" : "--no-default-features "}--features json
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut answer = ureq::post("${url}")
+    ${usesCa ? agent : ""}let mut answer = ${usesCa ? "agent." : "ureq::"}post("${url}")
         ${[...heads, send].filter(Boolean).join("\n        ")};
     ${print}
     Ok(())

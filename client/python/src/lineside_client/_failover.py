@@ -35,7 +35,7 @@ BUFFERED_BYTES = 64 << 10
 # These ask the client to slow down. Going to another gateway would evade that.
 SLOW_DOWN = ("BUSY", "RATE_LIMITED")
 # Another gateway can help with these, but waiting cannot.
-MISCONFIGURED = ("JOBS_OFF", "UNTRUSTED")
+MISCONFIGURED = ("JOBS_OFF", "UNAUTHENTICATED", "UNTRUSTED")
 
 
 @dataclass(frozen=True)
@@ -183,6 +183,9 @@ class Failover:
             error.message += f"; this client's `timeout` was {request.timeout:g} s: pass a longer one to the call"
         # Without a status the gateway itself has failed, and later requests should not begin with it.
         has_failed = error.status is None and not isinstance(error.__cause__, httpx.PoolTimeout)
+        # A client without a key is admitted on loopback, but not at the addresses that it learns there.
+        if error.code == "UNAUTHENTICATED" and url not in self.gateways.seeds and "X-Api-Key" not in self.headers:
+            error.retryable = has_failed = True
         if has_failed or error.code in ("BAD_RESPONSE", "DRAINING"):
             self.gateways.demote(url)
         raise error
