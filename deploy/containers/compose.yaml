@@ -11,6 +11,10 @@ x-member: &member
   tmpfs: ["/tmp"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  environment:
+    # Requests to the published ports arrive from the network's gateway, and need no API key. Remove this before you
+    # publish a port beyond 127.0.0.1: other machines' requests can arrive from that address too.
+    LINESIDE__GATEWAY__KEYLESS_NETWORKS: 172.28.43.1
 
 services:
   # Creates the cluster at its first start, and is its CA host.
@@ -45,4 +49,4 @@ volumes: { press: {}, weld: {}, paint: {} }
 networks:
   line:
     ipam:
-      config: [{ subnet: 172.28.43.0/24 }]
+      config: [{ subnet: 172.28.43.0/24, gateway: 172.28.43.1 }]

@@ -65,6 +65,8 @@ check_settings() {
         fail "nothing was changed" "Lineside $version refuses the settings in $settings/lineside.toml" "see above"
 }
 
+# @CHECK_KEYS@
+
 # ── Installing ──
 
 put() { # MODE FROM TO: whole or not at all, and only where it differs
@@ -146,6 +148,7 @@ restart() {
 install_lineside() {
     check_machine
     check_settings
+    check_keys /usr/local/bin/lineside
     put_user
     put_files
     put_service

@@ -91,6 +91,6 @@ class Container:
     def wait_for_verdict(self):
         self.wait_until(lambda: "verdict: NOK\n" in self.attempt("infer", "surface-defects", SCRATCH).stdout)
 
-    def logs(self):
-        done = attempt("podman", "logs", "--tail=30", self.name)
+    def logs(self, lines=30):
+        done = attempt("podman", "logs", f"--tail={lines}", self.name)
         return done.stdout + done.stderr

@@ -2,15 +2,17 @@
 
 import contextlib
 import json
+import ssl
+from functools import partial
 
 import pytest
 from control_plane import control_plane
-from harness import TIMEOUT_S, wait_until
-from harness.lan import Lan
+from harness import TIMEOUT_S, fetch, request, wait_until
+from harness.lan import ADDRESSES, Lan
 from nodes import NAMES, Nodes
 from podman import IMAGE, PACKAGES, SAMPLES, attempt, blocks, output, released
 
-PREPARE, INSTALL, JOIN, UPGRADE = blocks("K3s with Helm")
+PREPARE, INSTALL, JOIN, CREATE_KEY, UPGRADE = blocks("K3s with Helm")
 CHART = next(PACKAGES.glob("*.chart.tgz"))
 # These two need K3s and a kubelet.
 STAND_INS = """
@@ -72,6 +74,14 @@ def test_a_cluster_is_installed_joined_and_upgraded_one_member_at_a_time(shell, 
         assert '"17s"' in member.attempt("config", "show").stdout
         member.wait_until(lambda member=member: member.alive() == identities)
         member.wait_for_verdict()
+
+    shell(CREATE_KEY)
+    tls = ssl.create_default_context(cafile=tmp_path / "lineside-ca.pem")
+    headers = {"X-Api-Key": (tmp_path / "mes.key").read_text().strip()}
+    with nodes.lan.switch.network():
+        for address in (f"{ADDRESSES[name]}:8080" for name in NAMES):
+            wait_until(partial(fetch, address, "/v1/models", headers=headers, tls=tls))
+            assert request(address, "GET", "/v1/models", tls=tls).status == 401
 
 
 def pods(*values):

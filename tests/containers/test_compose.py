@@ -1,10 +1,12 @@
 """The Compose file, by Docker's Compose on Podman's socket."""
 
+import ctypes
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from harness import ROOT, Process, fetch
+from harness import ROOT, Process, fetch, request
 from podman import IMAGE_FILE, Container, attempt, blocks, output
 
 (START,) = blocks("Three members with Compose")
@@ -52,6 +54,10 @@ def test_three_members_join_fail_over_and_start_again_without_tokens(shell, syst
     press, weld, paint = (Container(f"lineside-{name}-1") for name in PORTS)
     press.wait_until(lambda: press.alive().keys() == PORTS.keys() and all(map(has_verdict, PORTS)))
     identities = press.alive()
+    assert not any("ls1." in member.logs(lines=-1) for member in [press, weld, paint]), "a join token"
+    with open(f"/proc/{weld.inspect()['State']['Pid']}/ns/net") as network, ThreadPoolExecutor(1) as thread:
+        assert thread.submit(ctypes.CDLL(None).setns, network.fileno(), 0).result() == 0
+        assert thread.submit(request, "172.28.43.11:8080", "GET", "/v1/models").result().status == 401, "only the host is exempt"
 
     shell("docker compose kill press")
     weld.wait_until(lambda: weld.alive().keys() == {"weld", "paint"})

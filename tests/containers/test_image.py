@@ -7,7 +7,7 @@ from pathlib import Path
 from harness import ROOT, fetch, request
 from podman import IMAGE, IMAGE_FILE, SAMPLES, Container, blocks, output, released
 
-START, INFER = blocks("Run in containers")
+START, INFER, CREATE_KEY = blocks("Run in containers")
 BACKUP, RESTORE, REMOVE = blocks("Back up, restore and upgrade")
 GATEWAY = "127.0.0.1:8080"
 PART = (ROOT / "models/samples/surface-defects/dent-00.png").read_bytes()
@@ -23,6 +23,8 @@ def start(shell, commands=START):
 def test_a_verdict_the_health_check_and_a_kill(shell):
     start(shell)
     assert "verdict: NOK\n" in shell(INFER)
+    assert shell(CREATE_KEY).startswith("lsk_")
+    assert "ls1." not in member.logs(lines=-1), "a join token"
     identity, process = member.alive(), member.inspect()["State"]["Pid"]
     assert Path(f"/proc/{process}").stat().st_uid == 65532
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import ssl
 
 from control_plane import control_plane, kubectl
 from guest import PATIENCE_S, Guest
@@ -9,7 +10,7 @@ from harness import ROOT, fetch, wait_until
 from kubelet import start_kubelet
 from podman import IMAGE_FILE, SAMPLES, Shell, attempt, blocks, output
 
-PREPARE, INSTALL, JOIN, UPGRADE = blocks("K3s with Helm")
+PREPARE, INSTALL, JOIN, CREATE_KEY, UPGRADE = blocks("K3s with Helm")
 ADDRESSES = {"press": "10.0.0.7", "weld": "10.0.0.8"}
 # K3s runs its own containerd's `ctr` so.
 K3S = 'k3s() { "$1" --namespace k8s.io "${@:2}"; }'
@@ -31,8 +32,10 @@ def wait_for(probe):
     return wait_until(probe, lambda: attempt("kubectl", "describe", "pods").stdout, PATIENCE_S)
 
 
-def identities():
-    """Waits until each member sees all others, and gives a verdict."""
+def identities(home):
+    """Waits until each member sees all others, and gives a verdict to the client whose files are in `home`."""
+    tls = ssl.create_default_context(cafile=home / "lineside-ca.pem")
+    headers = {"Content-Type": "image/png", "X-Api-Key": (home / "mes.key").read_text().strip()}
     wait_for(lambda: ready_pods().keys() == ADDRESSES.keys())
 
     def alive(node):
@@ -41,7 +44,7 @@ def identities():
         return found if found.keys() == ADDRESSES.keys() else None
 
     def verdict(address):
-        return fetch(f"{address}:8080", "/v2/models/surface-defects/predict", SCRATCH, headers={"Content-Type": "image/png"})
+        return fetch(f"{address}:8080", "/v2/models/surface-defects/predict", SCRATCH, headers=headers, tls=tls)
 
     for address in ADDRESSES.values():
         assert wait_for(lambda address=address: verdict(address)).json()["verdict"] == "NOK"
@@ -64,18 +67,19 @@ def test_pods_become_ready_and_keep_their_identity(network, tmp_path):
         wait_for(lambda: len(kubectl("get", "pods")["items"]) == 1)
         output("kubectl", "exec", pod, "--", "lineside", "models", "push", f"{SAMPLES}/models/surface-defects")
         shell(JOIN.replace("weld paint", "weld"))
-        before = identities()
+        shell(CREATE_KEY)
+        before = identities(tmp_path)
         # Without its token, a pod can only start with the identity that its node has kept.
         output("kubectl", "delete", "secret", "lineside-tokens")
 
         for node, pod in ready_pods().items():
             output("kubectl", "delete", "pod", pod)
-            assert identities() == before, node
+            assert identities(tmp_path) == before, node
 
         replaced = ready_pods()
         (tmp_path / "plant.toml").write_text('gateway.deadline = "17s"\n')
         shell(f"{UPGRADE}kubectl rollout status daemonset/line-member")
-        assert identities() == before
+        assert identities(tmp_path) == before
         for node, pod in ready_pods().items():
             assert pod != replaced[node] and '"17s"' in lineside(node, "config", "show").stdout
             (status,) = kubectl("get", "pod", pod)["status"]["containerStatuses"]

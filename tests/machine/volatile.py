@@ -14,6 +14,7 @@ NO_WRITEBACK = "vm.dirty_writeback_centisecs = 0\nvm.dirty_background_ratio = 50
 SETTINGS = """\
 records = { models = ["surface-defects"], ok_image_share = 1.0 }
 certs.member_lifetime = "120s"
+gateway.keys = "optional"
 """
 AT_BOOT = f"""\
 [Unit]

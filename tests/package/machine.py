@@ -1,12 +1,15 @@
 """Machines on a network of their own, each with systemd and a copy of this machine's files: see `boot`."""
 
 import filecmp
+import functools
 import json
 import os
 import pathlib
 import shutil
 import signal
+import ssl
 import subprocess
+from typing import Any
 
 from harness import fetch, wait_until
 
@@ -120,9 +123,16 @@ class Machine:
         """Puts a sample model where the service finds it."""
         shutil.copytree(SAMPLES / model, self.file("/var/lib/lineside/models") / model, dirs_exist_ok=True)
 
-    def add(self) -> list[float]:
+    @functools.cached_property
+    def credentials(self) -> dict[str, Any]:
+        """The options of `fetch` for a client on another machine: a key and the CA's certificate. Needs the CA host."""
+        key = wait_until(lambda: self.tries("lineside keys create --name mes"), self.log).stdout.strip()
+        return {"headers": {"X-Api-Key": key}, "tls": ssl.create_default_context(cadata=self.run("lineside certs ca"))}
+
+    def add(self, *, has_key: bool = True) -> list[float]:
         """What the model `add` makes of [1, 2] and [3, 4], asked over the network once it is loaded."""
-        response = wait_until(lambda: fetch(f"{self.address}:8080", "/v2/models/add/infer", ADD), self.log)
+        options = self.credentials if has_key else {}
+        response = wait_until(lambda: fetch(f"{self.address}:8080", "/v2/models/add/infer", ADD, **options), self.log)
         data: list[float] = response.json()["outputs"][0]["data"]
         return data
 

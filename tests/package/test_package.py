@@ -6,13 +6,17 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from harness import wait_until
-from machine import ARCHIVE, DEBIAN, HERE, PACKAGES, Network, told
+from harness import request, wait_until
+from machine import ARCHIVE, DEBIAN, HERE, PACKAGES, SAMPLES, Machine, Network, told
 
 OLD = os.environ["OLD"]
 NEW = os.environ["NEW"]
+# The packages of 0.7.0's binary.
+RELEASED = os.environ["RELEASED"]
 # In tenths, as the tool takes it.
 EXPOSURE_MAX = 15
+STEP = "lineside config set gateway.keys=optional"
+DROP_IN = "/etc/systemd/system/lineside.service.d/own.conf"
 
 
 @pytest.fixture(scope="session")
@@ -26,6 +30,7 @@ def test_an_archive_is_installed_used_upgraded_and_removed(network: Network) -> 
     assert f"Lineside {OLD} is installed" in words and "is healthy" in words
     press.give("add")
     assert press.add() == [4, 6]
+    assert request(f"{press.address}:8080", "GET", "/v1/models").status == 401
 
     press.run("echo '# Ours.' >>/etc/lineside/lineside.toml")
     identity, process = press.run("lineside certs show"), press.process()
@@ -71,6 +76,65 @@ def test_a_package_of_debian_is_installed_used_upgraded_and_purged(network: Netw
     assert weld.tries("test -e /var/lib/lineside/identity && test -e /etc/lineside/lineside.toml")
     weld.run("dpkg --purge lineside")
     assert weld.left_behind() == set()
+
+
+def installed_state(machine: Machine) -> tuple[set[str], str, str]:
+    """What an installer could change. The running member writes its own directories, but never as root."""
+    own = ("/var/lib/lineside", "/var/cache/lineside")
+    files = {path for path in machine.left_behind() if not path.startswith(own)}
+    listing = machine.run(f"stat --format='%n %i %z' {' '.join(sorted(files))} && find {' '.join(own)} -user root")
+    return files, listing, machine.process()
+
+
+@pytest.mark.parametrize("name", ["archive", "debian"])
+def test_an_upgrade_of_a_release_that_needed_no_keys_stops_until_they_are_set(network: Network, name: str) -> None:
+    def installer(version: str) -> str:
+        return f"{machine.unpack(version)}/install.sh" if name == "archive" else f"dpkg --install {machine.copy(DEBIAN, version)}"
+
+    machine = network.machine(name)
+    machine.run(f"{installer(RELEASED)} && lineside-setup --first && lineside models push {SAMPLES}/add")
+    upgrade, before = installer(NEW), installed_state(machine)
+    stopped = machine.told(upgrade)
+    assert stopped.returncode == 1 and STEP in stopped.stderr, stopped
+    assert installed_state(machine) == before
+    if name == "debian":
+        assert machine.run("dpkg-query --show -f '${Status} ${Version}' lineside") == f"install ok installed {RELEASED}"
+
+    machine.run(f"{STEP} && {upgrade}")
+    assert machine.process() != before[-1]
+    assert machine.add(has_key=False) == [4, 6]
+
+    machine.run(f"lineside config unset gateway.keys && {upgrade}")
+    assert machine.add() == [4, 6]
+    assert request(f"{machine.address}:8080", "GET", "/v1/models").status == 401
+
+
+def test_keys_count_as_set_wherever_the_service_reads_them(network: Network, tmp_path: pathlib.Path) -> None:
+    machine = network.machine("line")
+    machine.run(f"{machine.unpack(RELEASED)}/install.sh")
+    upgrade = f"{machine.unpack(NEW)}/install.sh --dry-run"
+    assert machine.tries(upgrade), "it is no member yet"
+    machine.run("lineside-setup --first")
+
+    (tmp_path / "machines.txt").write_text("line\n")
+    before = installed_state(machine)
+    stopped = network.rollout(next(PACKAGES.glob(ARCHIVE.format(NEW))), tmp_path / "machines.txt")
+    assert stopped.returncode == 1 and STEP in stopped.stderr and "stopped at line" in stopped.stderr
+    assert installed_state(machine) == before
+
+    machine.write("/etc/lineside/own.toml", 'gateway.keys = "optional"\n')
+    machine.write("/etc/lineside/own.env", '# It\'s ours.\nLINESIDE__GATEWAY__KEYS="required"\n')
+    for lines, is_set in [
+        ('Environment="NOTE=two words" LINESIDE__GATEWAY__KEYS=optional', True),
+        ("EnvironmentFile=-/etc/missing\nEnvironmentFile=/etc/lineside/own.env", True),
+        ("Environment=LINESIDE_CONFIG=/etc/lineside/own.toml", True),
+        ("ExecStart=\nExecStart=/usr/local/bin/lineside up --config /etc/lineside/own.toml --no-init", True),
+        ('Environment="NOTE=two words" LINESIDE__GATEWAY__BURST=5\nEnvironmentFile=-/etc/missing', False),
+    ]:
+        machine.write(DROP_IN, f"[Service]\n{lines}\n")
+        assert bool(machine.tries(f"systemctl daemon-reload && {upgrade}")) == is_set, lines
+    assert not machine.tries(f"LINESIDE__GATEWAY__KEYS=optional {upgrade}"), "the service does not see this shell's variables"
+    machine.run(f"""sed -i '/^.gateway.$/a keys = "optional"' /etc/lineside/lineside.toml && {upgrade}""")
 
 
 def test_the_drop_in_for_stations_allows_port_502_and_devices(network: Network) -> None:
