@@ -102,6 +102,11 @@ wine *args="": build
 access *args="": build
     tests/access/run {{args}}
 
+# Every route and method as another machine and as another client. Needs root. Arguments go to pytest.
+[group("suites: clients")]
+isolation *args="": build
+    tests/isolation/run {{args}}
+
 # The page in Chromium against a cluster of three. Screenshots are in target/page. Arguments go to `node --test`.
 [group("suites: clients")]
 page *args="": build

@@ -25,7 +25,7 @@ def log_in(member, *flags):
 def test_a_link_works_once_and_at_its_own_gateway_only(press, gate):
     done = gate.run("login", "--name", "Zoë")
     (code,) = re.findall(rf"\Ahttp://{gate.http}/#code=(lsc_[0-9a-f]{{32}})\n\Z", done.stdout)
-    assert "warning: there is no HTTPS" in done.stderr and "ssh -L" in done.stderr and "--http 0.0.0.0:" in done.stderr
+    assert "warning" not in done.stderr and "ssh -L" in done.stderr and "--http 0.0.0.0:" in done.stderr
     assert press.post("/v1/login", {"code": code}).status in REJECTED
     assert not User(gate, code).is_known()
     session = gate.call("/v1/login", {"code": code})

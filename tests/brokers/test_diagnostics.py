@@ -51,7 +51,8 @@ def test_skipped_files_and_rejected_webhooks_are_in_the_status_and_in_the_list_o
         submit(member, webhook=f"{receiver[0]}/404")
         member.wait_until(lambda: is_shown("are rejected (it responded with 404"))
         gone = submit(member, webhook=f"{receiver[0]}/410")
-        member.wait_until(lambda: is_shown("were given up (it responded with 410") and is_shown(f"`lineside jobs {gone['id']}"))
+        member.wait_until(lambda: is_shown("were given up (it responded with 410"))
+        assert gone["id"] in member.log_file.read_text() and gone["id"] not in member.run("status").stdout
         member.wait_until(lambda: is_shown("recursive"))
         assert member.run("status").returncode == 0, "these are warnings"
 

@@ -2,7 +2,9 @@
 
 import collections
 import contextlib
+import select
 import shutil
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -163,6 +165,58 @@ def test_an_office_pc_that_sees_only_the_hub_commands_every_cell(plant, tmp_path
     hub.stop()
     hub.start()
     assert hub.run("members", "rm", "cell2").returncode == 0
+
+
+@contextlib.contextmanager
+def udp_forwarder(machine, target):
+    """Yields the address of a port whose packets reach `target` from the machine's own address, as a container's do."""
+
+    def forward():
+        inner, clients = {}, {}
+        with machine.network(), contextlib.ExitStack() as sockets:
+            while not stop.is_set():
+                for ready in select.select([outer, *clients], [], [], 0.1)[0]:
+                    packet, source = ready.recvfrom(65_536)
+                    if ready is not outer:
+                        outer.sendto(packet, clients[ready])
+                        continue
+                    if source not in inner:
+                        inner[source] = sockets.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+                        clients[inner[source]] = source
+                    inner[source].sendto(packet, target)
+
+    with machine.network():
+        outer, stop = socket.socket(type=socket.SOCK_DGRAM), threading.Event()
+    with outer, ThreadPoolExecutor(1) as threads:
+        outer.bind((target[0], 0))
+        forwarding = threads.submit(forward)
+        try:
+            yield f"{target[0]}:{outer.getsockname()[1]}"
+        finally:
+            stop.set()
+        forwarding.result()
+
+
+def test_a_hub_that_does_not_relay_does_so_only_for_its_own_commands_even_behind_a_forwarder(plant, tmp_path):
+    [cell], hub, office = star(plant, 1), plant["hub"], plant.machine()
+    hub.command("certs", "admin", "--out", tmp_path / "admin")
+
+    def from_office(verb, address):
+        flags = ["--identity", tmp_path / "admin", "--connect", address, "--data-dir", tmp_path / "none"]
+        with office.network():
+            return run(verb, cell.name, "--force", *flags)
+
+    with udp_forwarder(hub.machine, ("10.0.0.1", 7443)) as forwarded:
+        assert (done := from_office("cordon", forwarded)).returncode == 0, done
+        hub.command("uncordon", cell.name)
+        hub.command("config", "set", "member.relay=false")
+        for address in "10.0.0.1:7443", forwarded:
+            assert "cell1 did not respond" in (done := from_office("cordon", address)).stderr, done
+
+    hub.command("cordon", cell.name, "--force")
+    pushed = hub.command("config", "set", "gateway.burst=7")
+    assert {row["name"] for row in pushed} == {"hub", "cell1"}
+    assert cell.command("config", "show")["gateway"]["burst"]["value"] == 7
 
 
 @pytest.mark.full

@@ -3,13 +3,12 @@
 import asyncio
 import inspect
 import json
-import os
 import ssl
 from contextlib import ExitStack
 
 import pytest
 from fake import FakeGateway
-from harness import BINARY, Cluster, Member, fetch
+from harness import Cluster, Member, fetch
 from harness.scripted import CHATML, scripted_gguf
 from lineside_client import AsyncClient, Client
 
@@ -23,8 +22,7 @@ TEMPLATE = "{% for tool in tools or [] %}{{ tool | tojson }}{% endfor %}<tool_ca
 
 
 def add_member(cluster, name, role="up", **settings):
-    binary = os.environ.get("BINARY") or BINARY
-    member = Member(cluster.home, name, role=role, models=cluster.models, settings=settings, binary=binary)
+    member = Member(cluster.home, name, role=role, models=cluster.models, settings=settings)
     if cluster.processes:
         member.join_token = cluster.founder.command("token", "create", "--role", "node" if role == "up" else role)["token"]
     cluster.processes[name] = member
@@ -36,10 +34,10 @@ def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("client"), MODELS) as cluster:
         scripted_gguf(cluster.models / "clerk.gguf", SCRIPT, TEMPLATE)
         scripted_gguf(cluster.models / "lines.gguf", ["a\u2028", "b\x85", "\n\ndata: é"])
-        add_member(cluster, "press", LINESIDE__GATEWAY__TLS="cluster")
+        add_member(cluster, "press")
         cluster["press"].start()
-        add_member(cluster, "weld", LINESIDE__GATEWAY__TLS="cluster")
-        add_member(cluster, "gate", "gateway")
+        add_member(cluster, "weld")
+        add_member(cluster, "gate", "gateway", LINESIDE__GATEWAY__TLS="off")
         for member in cluster.processes.values():
             member.start().wait_for_models([*MODELS, "clerk", "lines"])
         yield cluster

@@ -94,7 +94,8 @@ def frozen(member):
 
 def test_the_guide_s_command_prints_what_is_below_it(verdict, cluster, press):
     assert len(BUILDS) == len(STRICT)
-    command = RUN.replace("10.0.0.7:8080", press.http).replace("10.0.0.8:8080", cluster["weld"].http)
+    command = RUN.replace("https://10.0.0.7:8080", f"http://{press.http}")
+    command = command.replace("https://10.0.0.8:8080", f"http://{cluster['weld'].http}")
     done = verdict.shell(f"{verdict.assignment}\n{command}")
     assert (done.returncode, [done.stdout]) == (1, re.findall(r"```text\n(.*?)```", GUIDE, re.S)), done.stderr
 
@@ -146,6 +147,10 @@ def test_only_the_word_ok_with_status_200_passes(verdict, fake):
 @pytest.mark.full
 def test_an_untrusted_certificate_is_not_ok(verdict, press, ca):
     assert re.match("(?i)not OK: .*certificate", verdict([f"https://{press.http}"]))
+
+
+def test_cpp_takes_a_ca_file(tmp_path, press, ca, create_key):
+    assert Example("g++", tmp_path)([f"https://{press.http}"], LINESIDE_CA=str(ca), LINESIDE_KEY=create_key("cpp")) == "OK\n"
 
 
 def test_a_redirect_is_not_followed(verdict, fake):

@@ -44,7 +44,7 @@ def test_the_guide_s_blocks_print_what_is_below_them(cluster, gate, ca, create_k
     monkeypatch.chdir(ROOT)
     monkeypatch.setenv("PRESS_KEY", create_key("guide"))
     press, weld = cluster["press"].http, cluster["weld"].http
-    ours = {"localhost:8080": press, "10.0.0.7:8080": press, "10.0.0.8:8080": weld, "cluster-ca.pem": str(ca)}
+    ours = {"localhost:8080": press, "10.0.0.7:8080": press, "10.0.0.8:8080": weld, "lineside-ca.pem": str(ca)}
     names = {}
     for code, shown in blocks:
         for written, real in ours.items():

@@ -162,6 +162,8 @@ def test_after_https_a_plain_gateway_is_not_used(cluster, gate, ca, create_key):
     with Client(url(cluster["weld"], "https"), ca=ca, api_key=key) as client:
         assert add(client) == 3
         assert set(client.gateways) == {url(member, "https") for member in cluster.running()}
+        client._gateways.demote(url(cluster["weld"], "https"))
+        assert add(client) == 3 and client.gateways[0] == url(cluster["press"], "https")
     with Client(url(gate, "https"), ca=ca, api_key=key, timeout=0.3) as client:
         assert failure(lineside.Unavailable, lambda: add(client)).code == "UNREACHABLE"
 
@@ -179,6 +181,19 @@ def test_an_untrusted_learned_gateway_does_not_hide_an_outage(press):
         client._gateways.learn(off, [press.http], time.monotonic())
         assert failure(lineside.Unavailable, lambda: add(client)).code == "UNREACHABLE"
         failure(lineside.DeadlineExceeded, lambda: client.wait_job("any", timeout=1))
+
+
+def test_a_learned_gateway_that_needs_a_key_does_not_break_a_client_without_one(fake, press):
+    local, remote = fake(disconnect, disconnect, forward(press)), fake(reject(401, "UNAUTHENTICATED", retryable=False))
+    off = closed_port()
+    with Client(local.url) as client:
+        client._gateways.learn(local.url, [remote.url.removeprefix("http://")], time.monotonic())
+        assert add(client) == 3 and remote.requests
+        assert client.gateways[0] == local.url
+    for key, code in [(None, "UNREACHABLE"), ("lsk_revoked", "UNAUTHENTICATED")]:
+        with Client(off, api_key=key, timeout=1) as client:
+            client._gateways.learn(off, [remote.url.removeprefix("http://")], time.monotonic())
+            assert failure(lineside.LinesideError, lambda client=client: add(client)).code == code
 
 
 def test_an_earlier_release_is_asked_for_its_member_list(connect, fake, press, create_key, caplog):
@@ -213,6 +228,7 @@ def test_a_stateless_request_goes_to_the_next_gateway(connect, fake, press, step
     "step,code",
     [
         (reject(502, "LOST", "maybe", retryable=False), "LOST"),
+        (reject(401, "UNAUTHENTICATED", retryable=False), "UNAUTHENTICATED"),
         (reject(404, "MODEL_NOT_FOUND"), "MODEL_NOT_FOUND"),
         (reject(429, "RATE_LIMITED", retry_after_ms=60_000), "RATE_LIMITED"),
         (respond(200, b"<html>"), "BAD_RESPONSE"),

@@ -1,7 +1,9 @@
 """Follows pages step by step, and prints each command with its output."""
 
 import contextlib
+import os
 import re
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
@@ -65,6 +67,10 @@ class Reader:
                     subprocess.run([ROOT / "tests/scripts/debian", *packages.split()], check=True)
                 case Directive("plug" | "unplug" as action, machine):
                     self.lan.plug(machine, action == "plug")
+                case Directive("copy", argument):
+                    source, target, *files = argument.split()
+                    for file in files:
+                        shutil.copy(self.terminal(source).path(file), self.terminal(target).path(file))
                 case Directive("keepalived", machines):
                     for machine in machines.split():
                         configuration = self.terminal(machine).path("keepalived.conf").read_text()
@@ -74,11 +80,23 @@ class Reader:
 
     def screenshot(self, file: str, view: str, text: str) -> None:
         """Opens the latest login link, and goes to a view of the web UI."""
-        link = re.findall(r"http://\S+#(?:code|login)=\S+", "\n".join(self.outputs))[-1]
+        link = re.findall(r"https?://\S+#(?:code|login)=\S+", "\n".join(self.outputs))[-1]
         SCREENSHOTS.mkdir(parents=True, exist_ok=True)
         # Chromium gets the machine's network, and nothing else of it.
         enter = [*self.terminal(DEFAULT_MACHINE).enter[:2], "--net"]
-        subprocess.run([*enter, "node", ROOT / "tests/page/view.js", link, view, text, SCREENSHOTS / file], check=True)
+        with tempfile.TemporaryDirectory() as home:
+            self.import_ca(Path(home))
+            command = [*enter, "node", str(ROOT / "tests/page/view.js"), link, view, text, str(SCREENSHOTS / file)]
+            subprocess.run(command, env=os.environ | {"HOME": home}, check=True)
+
+    def import_ca(self, home: Path) -> None:
+        """Makes a Chromium with this home directory trust the cluster's CA, as its certificate settings would."""
+        subprocess.run([ROOT / "tests/scripts/debian", "libnss3-tools"], check=True)
+        certificate = self.terminal(DEFAULT_MACHINE).run(Command(DEFAULT_MACHINE, "lineside certs ca 2>/dev/null"))
+        (database := home / ".pki/nssdb").mkdir(parents=True)
+        certutil = ["certutil", "-d", f"sql:{database}"]
+        subprocess.run([*certutil, "-N", "--empty-password"], check=True)
+        subprocess.run([*certutil, "-A", "-a", "-n", "lineside", "-t", "C,,"], input=certificate, text=True, check=True)
 
 
 @contextlib.contextmanager

@@ -174,7 +174,7 @@ test("a panel shows the judged part, changes nothing, and is not green without i
   await look(page, "overview");
 
   cluster.kill("press");
-  assert.equal(await panel.locator(".lost").getByRole("link", { name: "weld" }).getAttribute("href"), `//${cluster.address("weld").http}/#stations/plates`);
+  assert.equal(await panel.locator(".lost").getByRole("link", { name: "weld" }).getAttribute("href"), `${new URL(panel.url()).protocol}//${cluster.address("weld").http}/#stations/plates`);
   await look(panel, "no-gateway");
   await button("Log out").click();
   await page.getByText("the session may still be valid").waitFor();

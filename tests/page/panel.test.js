@@ -144,7 +144,7 @@ testInFull("a viewer is offered only what it can use", async () => {
     ["stations/belt?show=details", ".devices", ["Last part", "Hold last NOK", "Live image", "Details"]],
     ["setup/belt", ".command", ["Show the station", "Copy", "Copy", "Enter a key"]],
     ["parts", "a.part", ["Download CSV", "All", "NOK", "Unsure", "Error", "OK"]],
-    ["models/surface-defects", ".command", ["Hour", "Shift", "Week", "curl", "Python", "Rust", "Copy"]],
+    ["models/surface-defects", ".command", ["Hour", "Shift", "Week", "curl", "Python", "Rust", "Copy", "Copy"]],
     ["machines", ".machine", []],
     ["jobs", ".empty", []],
     ["keys", ".empty", []],

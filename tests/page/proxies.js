@@ -29,7 +29,8 @@ for (const kind of ["nginx", "haproxy"]) {
     await go(page, "models/add");
     await page.getByRole("button", { name: "Run", exact: true }).click();
     await page.locator(".outputs .values", { hasText: "2" }).waitFor();
-    assert.ok((await page.getByLabel("curl", { exact: true }).innerText()).includes(`${root}/v2/models/add/`));
+    const snippet = await page.getByLabel("curl", { exact: true }).innerText();
+    assert.ok(snippet.includes(`${root}/v2/models/add/`) && !snippet.includes("--cacert"), snippet);
 
     await page.getByRole("contentinfo").getByRole("link").click();
     await page.locator("#live > summary").click();
@@ -49,6 +50,23 @@ for (const kind of ["nginx", "haproxy"]) {
 test("a name under .internal works over plain HTTP", async () => {
   const page = await asGuest(`http://vision.plant.internal:${port}`);
   await page.getByText("1 machine").first().waitFor();
+  await page.context().close();
+});
+
+test("over plain HTTP on another machine, the login and the snippets lead to HTTPS", async () => {
+  const [plain, secure] = ["http", "https"].map((scheme) => `${scheme}://vision.plant.internal:${port}`);
+  const page = await open(`${plain}/#models/add`);
+  const dialog = page.getByRole("dialog");
+  assert.equal(await dialog.getByRole("link").getAttribute("href"), `${secure}/#models/add`);
+  await dialog.getByLabel("API key").fill(cluster.guestKey);
+  await dialog.getByRole("button", { name: "Log in" }).click();
+  const snippet = page.getByLabel("curl", { exact: true });
+  assert.match(await snippet.innerText(), new RegExp(`${secure}/.* --cacert lineside-ca.pem -H "X-Api-Key`));
+  await page.getByLabel("HTTPS with the cluster's CA").uncheck();
+  await snippet.getByText(`${plain}/`).waitFor();
+
+  await page.goto(`${plain}/docs#live`);
+  assert.equal(await page.locator("#live .curl pre").innerText(), `curl --cacert lineside-ca.pem '${secure}/livez'`);
   await page.context().close();
 });
 

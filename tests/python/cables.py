@@ -19,6 +19,7 @@ from typing import Any, Self
 import onnx
 from harness import BINARY, ROOT, TIMEOUT_S, Member, Process, ProcessGroup, Response, copy_models, request
 from harness.lan import ADDRESSES, SWITCH, Lan
+from harness.patient import variables_of
 from onnx import TensorProto, helper
 from PIL import Image
 
@@ -27,6 +28,7 @@ TENSOR_BYTES, IMAGE_BYTES = 602_112, 5_000_000
 PAYLOAD_SHARE = 0.94
 # More than the requests that are ever open.
 THREADS_MAX = 2048
+KEYS_VARIABLE = "LINESIDE__GATEWAY__KEYS"
 
 
 def cable_seconds(size: int, mbit: int) -> float:
@@ -148,7 +150,10 @@ class CabledSite(ProcessGroup[Process]):
         self.lan.limit(name, mbit)
 
     def add(self, name: str, role: str, mbit: int, settings: str = "") -> CabledMember:
-        """Starts a member with a settings file, and waits until every gateway can call every node."""
+        """Starts a member with a settings file, and waits until every gateway can call every node.
+
+        Clients need no key, unless the file sets `gateway.keys`.
+        """
         self.machine(name, mbit)
         (file := self.home / f"{name}.toml").write_text(settings)
         flags: list[str | Path] = ["--name", name, "--no-mdns", "--listen", f"{ADDRESSES[name]}:7443", "--config", file]
@@ -156,6 +161,8 @@ class CabledSite(ProcessGroup[Process]):
         flags += [] if role == "gateway" else ["--models", write_models(self.home / f"{name}-models")]
         member = CabledMember(self.home, name, role=role, flags=flags, binary=self.binary, detecting=self.detecting)
         member.lan = self.lan
+        if KEYS_VARIABLE not in variables_of(settings):
+            member.settings[KEYS_VARIABLE] = "optional"
         if self.members:
             joins_as = "gateway" if role == "gateway" else "node"
             member.join_token = self.members[0].command("token", "create", "--role", joins_as)["token"]

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness import ROOT, request
 from harness.engineer import Engineer
-from harness.lan import VIRTUAL_IP
+from harness.lan import ADDRESSES, VIRTUAL_IP
 from pair import CAMERA, MEMBERS, NAME, other
 from records import Records  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
 from test_calls import TRIGGER, start, triggers
@@ -23,6 +23,7 @@ def test_stopping_the_holder_of_the_address_fails_no_request_and_loses_no_part(p
                 statuses.add(request(f"{VIRTUAL_IP}:8080", "GET", "/v2/models/reader").status)
         return statuses
 
+    pair.push("press", f'gateway.keyless_networks = ["{ADDRESSES[CAMERA]}"]')
     pair.start_line("keepalived")
     done = threading.Event()
     with ThreadPoolExecutor(4) as threads:

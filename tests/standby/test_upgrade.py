@@ -1,17 +1,20 @@
-"""A released plant is upgraded while it runs: on unequal machines, with a standby, required keys and a rate limit."""
+"""A released plant is upgraded while it runs: with a standby and required keys, or with clients that have no key."""
 
 import collections
 import contextlib
 import itertools
+import json
 import os
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
-from cables import TENSOR_BYTES, upload, write_models
-from harness import ROOT, TIMEOUT_S, request, run
+from cables import TENSOR_BYTES, Request, upload, write_models
+from harness import ROOT, TIMEOUT_S, fetch, request, run
 from harness.lan import ADDRESSES
+from harness.virtual_ip import Site
 from line import PROGRAM, serves
 from pair import Pair
 
@@ -35,6 +38,10 @@ def one_core():
         os.sched_setaffinity(0, cores)
 
 
+def released_binary():
+    return Path(subprocess.check_output([ROOT / "tests/released/binary", "54defd9"], text=True).strip())
+
+
 class Clients:
     """Send tensors of a few bytes and of 602 KB to each gateway in turn, and compare the echo."""
 
@@ -55,7 +62,8 @@ class Clients:
         pytest.fail(f"no gateway took the request: {responses}")
 
     def repeat(self, size):
-        what, numbers = upload(size, "same").with_header("X-Api-Key", self.key), itertools.count()
+        what, numbers = upload(size, "same"), itertools.count()
+        what = what.with_header("X-Api-Key", self.key) if self.key else what
         with self.pair.lan.inside("hq"):
             while not self.has_ended.wait(PAUSE_S):
                 name, response = self.send(next(numbers), what)
@@ -81,8 +89,91 @@ class Clients:
             client.result()
 
 
+class KeylessClients(Clients):
+    """Also submit jobs and upload files."""
+
+    def __init__(self, site):
+        super().__init__(site, None)
+        # The path of each job's output and of each file's content, with the bytes that it must contain.
+        self.stored = {}
+        self.running.append(self.threads.submit(self.store))
+
+    def store(self):
+        numbers = itertools.count()
+        with self.pair.lan.inside("hq"):
+            while not self.has_ended.wait(3 * PAUSE_S):
+                job = upload(8 + (number := next(numbers)), "same").with_header("Prefer", "respond-async")
+                name, response = self.send(number, job)
+                assert response.status == 202, response
+                self.stored[f"/v1/predictions/{response.json()['id']}/output"] = job.body[-8 - number :]
+
+                line = json.dumps({"custom_id": f"part-{number}", "method": "POST", "url": "/v2/models/same/infer", "body": {}})
+                part = '--b\r\nContent-Disposition: form-data; name="{}"{}\r\n\r\n{}\r\n'.format
+                form = part("purpose", "", "batch") + part("file", '; filename="parts.jsonl"', line) + "--b--\r\n"
+                file = Request("/v1/files", form.encode(), {"Content-Type": "multipart/form-data; boundary=b"})
+                _, response = self.send(number, file)
+                assert response.status == 200, response
+                self.stored[f"/v1/files/{response.json()['id']}/content"] = line.encode()
+                self.served[name, "stored"] += 1
+
+    def check_stored(self):
+        """Every gateway returns all that any has acknowledged."""
+        with self.pair.lan.inside("hq"):
+            for (path, content), name in itertools.product(self.stored.copy().items(), ORDER):
+
+                def has_content(path=path, content=content, name=name):
+                    response = request(f"{ADDRESSES[name]}:8080", "GET", path)
+                    # 202: the job still runs. 503: its member has only just returned.
+                    assert response.status in (200, 202, 503), (name, path, response)
+                    return content in response.body
+
+                self.pair.wait_until(has_content)
+
+
+def test_keyless_clients_lose_nothing_in_an_upgrade_after_the_step_of_the_changelog(tmp_path):
+    released = released_binary()
+    # The machines cannot download it.
+    run("runtime", "install", binary=PROGRAM).check_returncode()
+    with contextlib.ExitStack() as cleanup:
+        site = Site(tmp_path, cleanup)
+        site.lan.add("hq")
+        models = str(write_models(tmp_path / "models"))
+        press = site.add_member("press", ["--name", "press", "--models", models], released).start()
+        for name in "weld", "paint":
+            member = site.add_member(name, ["--name", name], released)
+            member.join_token = press.command("token", "create")["token"]
+            member.start()
+
+        def settle():
+            site.wait_until(lambda: all(serves(site.members[at], name, ["same"]) for at in ORDER for name in ORDER))
+
+        def secret(name):
+            with site.lan.inside(name):
+                return site.wait_until(lambda: fetch("127.0.0.1:8080", "/v1/webhooks/default/secret")).json()
+
+        settle()
+        secrets = [secret(name) for name in ORDER]
+        with contextlib.closing(KeylessClients(site)) as clients:
+            clients.wait_for_more()
+            press.command("config", "set", "gateway.keys=optional")
+            for name in ORDER:
+                assert site.members[name].stop() == 0, site.logs()
+                site.members[name].binary = PROGRAM
+                site.members[name].start()
+                settle()
+                clients.wait_for_more()
+                clients.check_stored()
+        assert [secret(name) for name in ORDER] == secrets
+        print(f"{clients.served.total()} requests, {len(clients.stored)} jobs and files")
+
+        # Only the step has admitted these clients.
+        press.command("config", "unset", "gateway.keys")
+        with site.lan.inside("hq"):
+            assert {request(f"{ADDRESSES[name]}:8080", "GET", "/v1/models").status for name in ORDER} == {401}
+
+
 def test_three_members_upgrade_without_a_failed_request_or_part(tmp_path):
-    released = subprocess.check_output([ROOT / "tests/released/binary", "54defd9"], text=True).strip()
+    released = released_binary()
     with contextlib.ExitStack() as cleanup:
         pair = Pair(tmp_path, cleanup, binary=released)
         with one_core():

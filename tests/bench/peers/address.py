@@ -24,6 +24,8 @@ from harness.virtual_ip import CLIENT, NAMES, Site, cluster_site
 
 ADDRESS = f"{VIRTUAL_IP}:8080"
 PATH = "/v2/models/add/infer"
+# As nginx asks for no key.
+KEYLESS = 'gateway.keys = "optional"'
 BODY = json.dumps({"inputs": [{"name": name, "datatype": "FP32", "shape": [1], "data": [1]} for name in "ab"]})
 PROBE_EVERY_S = 0.01
 GAP_MAX_S = 10
@@ -131,7 +133,7 @@ def planned_stop(site: Site) -> list[tuple[bool, float]]:
 
 
 def measure(home: Path, binary: Path, rounds: int) -> None:
-    with cluster_site(home / "lineside", ["add"], binary=binary) as ours, contextlib.ExitStack() as cleanup:
+    with cluster_site(home / "lineside", ["add"], KEYLESS, binary) as ours, contextlib.ExitStack() as cleanup:
         theirs = Site(home / "nginx", cleanup)
         for name in NAMES:
             theirs.processes[name] = Nginx(theirs, name).start()

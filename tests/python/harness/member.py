@@ -17,7 +17,7 @@ from .patient import PATIENT_VARIABLE, patient_settings
 from .process import TIMEOUT_S, Process, ProcessGroup
 
 ROOT = Path(__file__).resolve().parents[3]
-BINARY = ROOT / "target/debug/lineside"
+BINARY = ROOT / (os.environ.get("BINARY") or "target/debug/lineside")
 
 # Environment variables.
 Settings = Mapping[str, str]
