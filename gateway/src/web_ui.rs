@@ -279,6 +279,7 @@ mod tests {
             assert!(media != SCRIPT || is_named == first.contains(&name), "{name}");
             let is_used = is_named || on_demand.contains(&name) || TRANSLATIONS.contains(&name);
             assert!(media != SCRIPT || is_used, "nothing imports {name}");
+            let text = text.replace("https://${location.host}", "");
             assert!(!text.contains("https://") && !text.contains("//cdn"), "{name} names another host");
         }
     }

@@ -124,6 +124,14 @@ impl Plan {
         self
     }
 
+    /// Gives the member a terminal as its stdout (1), which gets the first join token, or its stderr (2).
+    #[must_use]
+    pub fn on_terminal(self, descriptor: u8) -> Self {
+        self.with_binary(Some(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/stubs/on-terminal"))))
+            .env("STUB_BINARY", crate::lineside().display())
+            .env("STUB_DESCRIPTOR", descriptor)
+    }
+
     /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: impl Display) -> Self {

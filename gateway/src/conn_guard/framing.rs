@@ -22,12 +22,6 @@ pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let host = match (hosts.next(), hosts.next(), head.version) {
         (Some(host), None, _) => host,
-        // HTTP/2 uses `:authority` instead, which hyper puts in the URI.
-        (None, _, Version::HTTP_2)
-            if head.uri.authority().is_some_and(|host| !host.as_str().contains('@')) =>
-        {
-            return Ok(());
-        }
         (None, _, Version::HTTP_2) => {
             return Err(Rejection::bad_request("neither :authority nor Host names a host: HTTP/2 needs one"));
         }

@@ -18,6 +18,11 @@ use tokio_util::sync::CancellationToken;
 use crate::{caller::Caller, line::Line};
 
 /// Settings for loopback. The timeouts exceed [`PATIENCE`], so no test passes by waiting one out.
+/// For clients that come through a proxy without a key.
+pub(crate) fn keyless() -> GatewayConfig {
+    GatewayConfig { keys: lineside_gateway::KeysMode::Optional, ..config() }
+}
+
 pub(crate) fn config() -> GatewayConfig {
     let long = 2 * PATIENCE;
     GatewayConfig {

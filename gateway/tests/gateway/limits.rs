@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
-use lineside_gateway::GatewayConfig;
+use lineside_gateway::{GatewayConfig, KeysMode};
 use lineside_testing::eventually;
 use serde_json::json;
 
-use crate::gate::{Gate, config};
+use crate::gate::{Gate, config, keyless};
 
 const ECHO: &str = "/v2/models/echo/infer";
 const SLOW: &str = "/v2/models/slow/infer";
@@ -145,7 +145,7 @@ async fn rates_change_while_the_gateway_is_open_and_those_that_stay_keep_their_c
 #[tokio::test]
 async fn clients_behind_a_trusted_proxy_are_told_apart() {
     let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
-    let gate = Gate::paused(GatewayConfig { trusted_proxies, ..limited(2) });
+    let gate = Gate::paused(GatewayConfig { trusted_proxies, keys: KeysMode::Optional, ..limited(2) });
     let mut proxy = gate.caller().await;
     for n in 0..10 {
         let of_client = [("X-Forwarded-For", format!("192.0.2.{n}"))];
@@ -154,7 +154,7 @@ async fn clients_behind_a_trusted_proxy_are_told_apart() {
             assert_eq!(proxy.post_with(ECHO, &of_client, REQUEST).await.status, 200);
         }
     }
-    let gate = Gate::paused(limited(2));
+    let gate = Gate::paused(GatewayConfig { keys: KeysMode::Optional, ..limited(2) });
     let mut stranger = gate.caller().await;
     let mut rejected = 0;
     for n in 0..10 {
@@ -225,7 +225,7 @@ async fn a_full_gateway_says_busy_at_once_and_has_room_again_when_a_request_ends
 #[tokio::test]
 async fn who_invents_names_has_no_more_places_for_each_of_them() {
     let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
-    let gate = Gate::with(GatewayConfig { in_flight_max: 40, trusted_proxies, ..config() });
+    let gate = Gate::with(GatewayConfig { in_flight_max: 40, trusted_proxies, ..keyless() });
     let mut flood = Vec::new();
     for number in 0..60 {
         let mut caller = gate.caller().await;

@@ -48,10 +48,9 @@ async fn pages_of_the_gateway_work_and_programs_are_not_asked() {
     let mut caller = gate.caller().await;
     for (host, headers) in [
         ("press:8080", ""),
-        ("press.example.com", ""),
         ("press:8080", "Origin: http://press:8080\r\nSec-Fetch-Site: same-origin\r\n"),
         ("127.0.0.1:8080", "Origin: http://127.0.0.1:8080\r\n"),
-        ("press.example.com", "Origin: https://press.example.com\r\n"),
+        ("press.local", "Origin: https://press.local\r\n"),
     ] {
         caller.write(post("/rpc", host, headers)).await;
         assert_eq!(caller.reply().await.status, 200, "{host} {headers}");

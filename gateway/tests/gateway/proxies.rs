@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::{
     caller::{Caller, Reply},
-    gate::{Gate, config},
+    gate::{Gate, keyless},
     jobs::{accept_without_running, location},
 };
 
@@ -18,7 +18,7 @@ async fn get_under_prefix(proxy: &mut Caller, path: &str) -> Reply {
 
 #[tokio::test]
 async fn the_urls_of_a_job_have_the_prefix_of_each_request() {
-    let gate = Gate::open();
+    let gate = Gate::with(keyless());
     let _home = accept_without_running(&gate);
     let mut proxy = gate.caller().await;
     let body =
@@ -50,7 +50,7 @@ async fn the_urls_of_a_job_have_the_prefix_of_each_request() {
 
 #[tokio::test]
 async fn the_api_descriptions_name_servers_under_the_prefix() {
-    let gate = Gate::open();
+    let gate = Gate::with(keyless());
     let mut proxy = gate.caller().await;
     assert_eq!(get_under_prefix(&mut proxy, "/openapi.json").await.json()["servers"][0]["url"], "/lineside/");
     assert_eq!(proxy.get("/openapi.json").await.json()["servers"][0]["url"], "/");
@@ -74,7 +74,7 @@ async fn behind_a_trusted_proxy_each_client_has_its_own_quota() {
     let trusted = vec!["127.0.0.0/8".parse().unwrap()];
     let from = |address: &str| format!("GET /v2 HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: {address}\r\n\r\n");
     for (trusted_proxies, second) in [(trusted, 200), (Vec::new(), 429)] {
-        let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 1, trusted_proxies, ..config() });
+        let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 1, trusted_proxies, ..keyless() });
         let mut proxy = gate.caller().await;
         proxy.write(from("192.0.2.1")).await;
         assert_eq!(proxy.reply().await.status, 200);

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use crate::{
     caller::Reply,
-    gate::{Gate, config},
+    gate::{Gate, config, keyless},
     grpc::client::{Client, raw},
     keys::TestCa,
     mesh::{TestCluster, infer},
@@ -201,7 +201,7 @@ async fn machines_share_a_quota_only_by_a_valid_key() {
     for cluster_limits in [false, true] {
         let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
         let limits =
-            GatewayConfig { rate_per_second: 1, burst: 1, cluster_limits, trusted_proxies, ..config() };
+            GatewayConfig { rate_per_second: 1, burst: 1, cluster_limits, trusted_proxies, ..keyless() };
         let (gate, ca) = (Gate::paused(limits), TestCa::new());
         let key = ca.key(&TestCa::order("press"));
         ca.publish_keys(&gate);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use lineside_certs::Clock;
-use lineside_gateway::{GatewayConfig, Shared, WebTls};
+use lineside_gateway::{GatewayConfig, Shared, Tls, WebTls};
 use lineside_testing::{PATIENCE, eventually};
 use tokio::{net::TcpStream, time::timeout};
 
@@ -47,9 +47,15 @@ async fn start_slow_request(gate: &Gate) -> Caller {
 async fn the_check_needs_the_setting_and_a_certificate() {
     assert_eq!(check(&Gate::with(holder())).await.status, 200);
     assert_eq!(check(&Gate::open()).await.error(503), "gateway.virtual_ip is not set");
-    let pending = Some(Arc::new(WebTls::pending().unwrap()));
-    let gate = Gate::on(Shared::with(holder(), pending, Clock::system()));
-    assert_eq!(check(&gate).await.error(503), "there is no HTTPS certificate yet");
+    let without_certificate = |tls| {
+        let pending = Some(Arc::new(WebTls::pending().unwrap()));
+        Gate::on(Shared::with(GatewayConfig { tls, ..holder() }, pending, Clock::system()))
+    };
+    assert_eq!(
+        check(&without_certificate(Tls::Cluster)).await.error(503),
+        "there is no HTTPS certificate yet"
+    );
+    assert_eq!(check(&without_certificate(Tls::Auto)).await.status, 200);
 }
 
 #[tokio::test]

@@ -197,7 +197,7 @@ async fn pages_list_each_taken_over_job_once() {
         take_over.push(format!("UPDATE jobs SET known_as = '{}' WHERE number = {row}", ids[at]));
     }
     shelf.reopen_after(4, &take_over.join(";"));
-    ids.swap(2, 3);
+    ids.sort_by_key(|id| std::cmp::Reverse(id.number));
 
     for count in 1..=ids.len() {
         let mut behind = None;

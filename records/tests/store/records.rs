@@ -203,6 +203,7 @@ async fn details_survive_a_restart_a_correction_and_forwarding() {
     let store = open(directory.path(), &Settings::default());
     let id = all(&store).await.remove(0).id;
     let mut expected = json!(store.set_correction(&id, Some(correction(Verdict::Ok))).await.unwrap().base);
+    expected["client"] = json!(null);
     expected["of_a_later_release"] = json!([7]);
     let record = store.record(&id).await.unwrap();
     assert_eq!(json!(record), expected);

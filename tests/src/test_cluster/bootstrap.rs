@@ -71,7 +71,7 @@ impl TestCluster {
 }
 
 impl Member {
-    /// Returns the token in the join command that a first start prints.
+    /// Returns the token in the join command that a first start prints [on a terminal](Plan::on_terminal).
     pub async fn printed_token(&self) -> String {
         let line = self.logs(&["lineside up --join ls1."]).await;
         extract_token(&line).expect("a token").to_owned()

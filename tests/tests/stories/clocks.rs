@@ -31,7 +31,7 @@ async fn a_board_that_starts_in_1970_takes_part_and_says_so_once() {
 
 #[tokio::test]
 async fn a_board_that_starts_in_1970_joins_with_a_line() {
-    let mut cluster = TestCluster::founded(&["add"], Plan::up("office")).await;
+    let mut cluster = TestCluster::founded(&["add"], Plan::up("office").on_terminal(1)).await;
     let clock = SkewedClock::of_1970(&cluster.path("."));
     let token = cluster.member("office").printed_token().await;
     cluster.start(clock.on(Plan::node("weld").joining(&token))).await;
@@ -71,7 +71,7 @@ async fn a_member_whose_clock_is_a_month_ahead_goes_by_the_time_of_the_authority
 async fn a_cluster_that_was_begun_by_a_clock_a_month_ahead_is_one_cluster() {
     let home = tempfile::tempdir().unwrap();
     let clock = SkewedClock::ahead(home.path(), 30 * DAY);
-    let mut cluster = TestCluster::founded(&["add"], clock.on(Plan::up("office"))).await;
+    let mut cluster = TestCluster::founded(&["add"], clock.on(Plan::up("office").on_terminal(1))).await;
     let early = cluster.member("office").printed_token().await;
     cluster.start(Plan::node("weld").joining(&early)).await;
     // A time server is heard.

@@ -1,10 +1,10 @@
 //! The first start on a fresh machine: ONNX Runtime is installed, and nothing looks like a fault.
 
-use std::{env::consts::ARCH, fs, path::Path};
+use std::{env::consts::ARCH, fs};
 
 use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY};
 use lineside_node::runtime::VERSION;
-use lineside_tests::{Plan, TestCluster, library, lineside};
+use lineside_tests::{Plan, TestCluster, library};
 use lineside_wire::Role;
 
 const FAILURE: i32 = 1;
@@ -39,7 +39,7 @@ async fn missing_runtime_is_installed_unless_named_or_under_systemd() {
 async fn new_cluster_is_a_warning_only_in_a_used_data_directory() {
     let mut cluster = TestCluster::empty(&[]).await;
     let data = cluster.path("data");
-    cluster.start(Plan::node("first").in_directory(data.clone())).await;
+    cluster.start(Plan::node("first").in_directory(data.clone()).on_terminal(1)).await;
     // A warning about the new cluster would come before the join command.
     cluster.member("first").printed_token().await;
     cluster.member("first").logs(&["no models yet"]).await;
@@ -59,11 +59,7 @@ async fn joining_machine_says_that_it_fetches_models() {
     let mut cluster = TestCluster::founded(&["add"], Plan::node("press")).await;
     let token = cluster.token("press", Role::Node, &[]).await;
     // Only a terminal gets the banner.
-    let plan = Plan::node("weld")
-        .joining(&token)
-        .set("node.models", "")
-        .with_binary(Some(&Path::new(STUBS).join("on-terminal")))
-        .env("STUB_BINARY", lineside().display());
+    let plan = Plan::node("weld").joining(&token).set("node.models", "").on_terminal(2);
     cluster.start(plan).await;
     cluster.member("weld").logs(&["models    fetching them from the cluster"]).await;
     assert!(!cluster.member("weld").log().contains("none yet"));

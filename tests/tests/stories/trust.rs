@@ -20,7 +20,7 @@ fn founder() -> Plan {
 
 #[tokio::test]
 async fn the_printed_line_is_all_that_a_second_machine_needs() {
-    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    let mut cluster = TestCluster::founded(&["add"], founder().on_terminal(1)).await;
     let token = cluster.member("office").printed_token().await;
     // No seed and no mDNS: what the line says is where the cluster is.
     cluster.start(Plan::node("weld").set("member.seeds", "").joining(&token)).await;
@@ -40,6 +40,7 @@ async fn the_printed_line_is_all_that_a_second_machine_needs() {
 async fn tokens_outlive_the_holder_of_the_key_and_fit_one_role() {
     let mut cluster = TestCluster::founded(&["add"], founder()).await;
     let token = cluster.token("office", Role::Gateway, &[]).await;
+    assert!(!cluster.member("office").log().contains("ls1."), "a log has a token");
     cluster.member_mut("office").kill();
     cluster.restart("office").await;
 

@@ -119,7 +119,7 @@ async fn a_hub_that_does_not_relay_still_does_for_commands_of_its_own_data_direc
         (cluster.local_admin(&press).into(), false),
         (press.credentials.clone(), false),
     ] {
-        let command = Member::start_with(credentials, MeshConfig::dialling());
+        let command = Member::command(credentials);
         command.ping(&hub).await;
         let reply = command.mesh.call(hidden(&weld), ping()).await;
         assert_eq!(reply.is_ok(), is_local, "{:?}: {reply:?}", command.credentials.identity().holder());

@@ -119,9 +119,19 @@ impl Member {
     }
 
     pub(crate) fn start_with(credentials: Credentials, config: MeshConfig) -> Self {
+        let presence = TestPresence::of(&credentials.identity());
+        Self::start_as(presence, credentials, config)
+    }
+
+    /// A command greets as no member, even with a member's identity.
+    pub(crate) fn command(credentials: Credentials) -> Self {
+        let presence = TestPresence::guest(credentials.identity().cluster());
+        Self::start_as(presence, credentials, MeshConfig::dialling())
+    }
+
+    fn start_as(presence: TestPresence, credentials: Credentials, config: MeshConfig) -> Self {
         let (tell, seen) = mpsc::channel(256);
         let held = Arc::new(OpenCalls::default());
-        let presence = TestPresence::of(&credentials.identity());
         let presence = Arc::new(presence.on_seen(move |seen| drop(tell.try_send(seen))));
         let service = Arc::new(Work { held: Arc::clone(&held) });
         let mesh = Mesh::bind(config, credentials.clone(), presence, service).unwrap();

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderValue, Request, header, uri::Authority};
+use http::{HeaderMap, HeaderValue, Request, Version, header, uri::Authority};
 use lineside_certs::WebName;
 
 use crate::config::origins;
@@ -62,9 +62,11 @@ pub(crate) fn is_known(headers: &HeaderMap, allowed_origins: &[String]) -> bool 
     })
 }
 
-/// Puts the authority of a request's URI into `Host`, as RFC 9113 and RFC 9112 ask of a server that has both.
+/// Gives an HTTP/2 request without `Host` that of its `:authority`, so that there is one place to look.
 pub fn set_from_uri<B>(request: &mut Request<B>) {
-    if let Some(Ok(host)) = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str())) {
-        request.headers_mut().insert(header::HOST, host);
+    if request.version() == Version::HTTP_2
+        && let Some(Ok(host)) = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()))
+    {
+        request.headers_mut().entry(header::HOST).or_insert(host);
     }
 }
