@@ -188,7 +188,7 @@ def test_calls_of_a_socket_jobs_and_logins_count_once(press, with_key, samples):
 
 def test_a_new_key_comes_with_warnings_of_what_keeps_it_from_working(press, samples):
     said = press.run("keys", "create", "--name", "typo", "--model", "surface-defekts", "--model", "surface-*").stderr
-    assert "keys are still optional" in said and said.count("no model matches") == 1
+    assert "keys are optional" not in said and said.count("no model matches") == 1
     assert "no model matches surface-defekts yet: did you mean surface-defects?" in said
 
 

@@ -9,6 +9,9 @@ from report import Report, names
 # Values to try for a flag of which only the help is known.
 VALUES = "1 5 12 224 127.0.0.1:1 5s a=1 0,0,64,64 x node infer http cpu fp32 failed nok csv operator on".split()
 
+# The exit code of `status` for a cluster with problems.
+DEGRADED = 3
+
 
 def check_flags(report: Report, product: Product) -> None:
     if report.write:
@@ -97,6 +100,9 @@ def check_outputs(report: Report, product: Product) -> None:
             continue
         report.seen["cli"][name] = found
         if released := report.released.get("cli", {}).get(name):
-            code, why = released["exit"], f"it ends with {outcome.code}: {outcome.errors}"
+            code, why = released["exit"], f"it ends with {outcome.code}: {outcome.errors or outcome.out}"
+            # The fixture's other members never start, which `status` reports after a while.
+            if name == "status" and outcome.json()["degraded"]:
+                code = DEGRADED
             report.check_name(outcome.code == code, f"`lineside {name}` ends with {code}", why)
             report.kept(f"`lineside {name} -o json`", released["fields"], names(outcome.json()))

@@ -51,7 +51,7 @@ async fn a_head_that_two_readers_could_read_in_two_ways_is_refused() {
     assert!(gate.line.calls.lock().unwrap().is_empty(), "one of them reached the cluster");
     // Similar requests that are valid.
     for head in [
-        "GET /v2 HTTP/1.1\r\nHost: press-7.line:8080\r\n\r\n",
+        "GET /v2 HTTP/1.1\r\nHost: press-7.local:8080\r\n\r\n",
         "GET /v2 HTTP/1.1\r\nHost: [fd00::1]:8080\r\n\r\n",
         "GET http://x/v2 HTTP/1.1\r\nHost: X\r\n\r\n",
         "GET /v2 HTTP/1.0\r\n\r\n",

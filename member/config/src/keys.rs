@@ -359,7 +359,8 @@ names, for clients without a key. See docs/operations/browsers.md."
     "Compress responses if the client accepts it. Costs CPU, and tensors shrink little."
     gateway.keys: live "\"remote\", \"required\" or \"optional\"";
     "Which clients need an API key or a certificate: all but those on loopback, all, or none. Health
-checks, metrics, `/docs` and `/openapi.json` never do. See docs/operations/api-keys.md#who-needs-a-key."
+checks, metrics, `/docs` and `/openapi.json` never do. See
+docs/operations/api-keys.md#who-needs-a-key."
     gateway.keyless_networks: live "a list of at most 64 IP addresses and networks, for example [\"10.0.0.7\", \"10.1.0.0/16\"]",
         if |networks: &Vec<Network>| networks.len() <= NETWORKS_MAX;
     "Networks whose clients need no key, for devices that cannot send a header."
