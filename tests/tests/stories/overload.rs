@@ -152,6 +152,23 @@ fn assert_refused_at_once(outcomes: &[Outcome]) {
     }
 }
 
+/// No node is asked twice, and a second attempt follows only a rejection, which ran nothing.
+///
+/// How many rejections are rerouted is no rule: the other node is skipped only until its retry hint has passed, so that
+/// share grows with every pause of the machine, and with the time that a shed request had waited.
+async fn assert_no_added_load(cluster: &TestCluster, outcomes: &[Outcome]) {
+    assert!(outcomes.iter().all(|outcome| outcome.attempts <= 2), "{outcomes:?}");
+    let metrics = cluster.http("gateway").get("/metrics").await.unwrap().text();
+    let tries = |why: &str| {
+        let name = format!("lineside_tries_total{{why=\"{why}\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&name)).expect(why).parse::<u64>().unwrap()
+    };
+    assert!(0 < tries("first"));
+    assert_eq!(["repeat", "stall", "hedge", "opinion"].map(tries), [0; 4]);
+    // An overload is forgotten after two seconds without a rejection. A request that a pause held up may then be raced.
+    assert!(tries("slow") <= tries("first") / 10, "{} of {}", tries("slow"), tries("first"));
+}
+
 #[tokio::test]
 #[ignore = "needs the machine alone"]
 async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_seconds() {
@@ -161,7 +178,7 @@ async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_second
     let ended = Instant::now();
     assert!(0.05 < share(&during, Outcome::is_answered), "it does what it can");
     assert_refused_at_once(&during);
-    assert!(attempts_each(&during) <= 1.15, "{} tries each", attempts_each(&during));
+    assert_no_added_load(&cluster, &during).await;
 
     // One caller is half of what two nodes can do.
     let mut in_a_row = 0;
@@ -191,7 +208,7 @@ async fn the_lowest_priority_goes_first() {
         refused(&high),
         refused(&low)
     );
-    assert!(attempts_each(&outcomes) <= 1.15, "{} tries each", attempts_each(&outcomes));
+    assert_no_added_load(&cluster, &outcomes).await;
 }
 
 #[tokio::test]

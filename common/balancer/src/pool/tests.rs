@@ -463,6 +463,19 @@ async fn a_full_node_does_not_hide_one_that_has_room() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rejected_call_is_rerouted_only_to_a_node_whose_retry_hint_has_passed() {
+    let busy = Manner::Fails(FaultCode::Busy);
+    let fixture = Fixture::with([("press", busy), ("weld", busy)]);
+    for _ in 0..3 {
+        for asked in [2, 1, 1] {
+            let error = fixture.send().await.unwrap_err();
+            assert!(matches!(error, CallError::AllBusy { nodes, .. } if nodes == asked), "{error:?}");
+        }
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_call_returns_to_the_only_node_there_is() {
     let fixture = Fixture::with([("press", Manner::Breaks(Duration::from_millis(1)))]);
     let error = fixture.send().await.unwrap_err();
