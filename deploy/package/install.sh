@@ -65,7 +65,7 @@ check_settings() {
         fail "nothing was changed" "Lineside $version refuses the settings in $settings/lineside.toml" "see above"
 }
 
-# @CHECK_KEYS@
+# @CHECK_UPGRADE@
 
 # ── Installing ──
 
@@ -148,7 +148,7 @@ restart() {
 install_lineside() {
     check_machine
     check_settings
-    check_keys /usr/local/bin/lineside
+    check_upgrade /usr/local/bin/lineside
     put_user
     put_files
     put_service

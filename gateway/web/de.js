@@ -513,6 +513,7 @@ export default {
   cameraCertificate: "Ihr Zertifikat (PEM), falls keine öffentliche CA es signiert hat",
   moreSettings: "Weitere Einstellungen",
   delayWhy: "So alt ist ein Bild bei seiner Ankunft. Ein zu kleiner Wert zeigt das vorige Teil.",
+  delayMeasure: "Filmen Sie eine laufende Stoppuhr, vergleichen Sie, und geben Sie etwas Spielraum dazu. Schreibweise: 300ms.",
   frozenWhy: "Für Simulatoren. Eine eingefrorene Kamera kann dann Schlechtteile durchlassen.",
   cameraModes: { continuous: "Ohne Triggerleitung", "per-part": "Leitung, und die SPS triggert auch", trigger: "Leitung: Jedes Bild ist ein Teil" },
   connectCamera: "Verbinden",

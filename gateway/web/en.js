@@ -550,6 +550,7 @@ const en = {
   cameraCertificate: "Its certificate (PEM), if no public CA signed it",
   moreSettings: "More settings",
   delayWhy: "How old an image is when it arrives. Too short a delay shows the part before.",
+  delayMeasure: "Film a running stopwatch, compare, and add a margin. Write it like 300ms.",
   frozenWhy: "For simulators. A frozen camera can then pass bad parts.",
   cameraModes: byName({ continuous: "No trigger wire", "per-part": "Wire, and the PLC triggers too", trigger: "Wire: each image is a part" }),
   connectCamera: "Connect",

@@ -14,9 +14,6 @@ import { t } from "./words.js";
 /** Longer than the gateway waits for a member's camera, in milliseconds. */
 const TEST_TIMEOUT = 30_000;
 
-/** An RTSP camera needs a delay. Too long a one costs time, and too short a one shows the part before. */
-const RTSP_DELAY = "400ms";
-
 const LOGIN = { camera_user: {} };
 const DELAY = { camera_delay: { placeholder: "0ms", hint: t.delayWhy } };
 const FROZEN = { camera_allow_frozen: /** @type {const} */ ({ type: "checkbox", hint: t.frozenWhy }) };
@@ -32,11 +29,15 @@ const SOURCES = [
 /** @param {string} [address] */
 const keysOf = (address = "") => SOURCES.find(([pattern]) => pattern.test(address))?.[1];
 
+/** Whether a station is rejected without `camera_delay`. @param {import("./setup-draft.js").Settings} settings */
+const needsDelay = ({ camera = "", camera_allow_frozen }) => /^rtsp/i.test(camera) || (/^http/i.test(camera) && !camera_allow_frozen);
+
 /** @type {{member?: string, isBusy?: boolean, cameras?: {camera: string, vendor?: string, model?: string}[], error?: unknown}} */
 let search = {};
 
 /** Whether the camera has given an image with the draft's settings: here, or to the running station. @param {import("./setup.js").Setup} setup */
 export function isDone({ draft: { settings, stored, secrets, attempt, seen }, station }) {
+  if (needsDelay(settings) && !settings.camera_delay) return false;
   const isSame = Object.keys({ ...settings, ...stored.settings, ...secrets }).every((key) => !/^(camera|member$|password|certificate)/.test(key) || (!(key in secrets) && String(settings[key]) === String(stored.settings?.[key])));
   if (isSame && station?.camera) return station.camera.up && seen !== 0;
   return attempt > 0 && seen === attempt;
@@ -113,6 +114,8 @@ function form(draft) {
   // A standby runs the models itself.
   const standbys = stationMembers().filter(({ name, role }) => name !== settings.member && role === "node").map(({ name }) => [name, name]);
   const { camera_user, ...more } = keysOf(settings.camera) ?? {};
+  // A network camera's delay has no default, so it is asked for in plain view.
+  if (camera_user) delete more.camera_delay;
   const hasPassword = isStored(draft, "has_password");
   return h(
     "form",
@@ -130,6 +133,7 @@ function form(draft) {
         field(settings, "camera_user", camera_user, set),
         h("label", null, t.password, h("input", { type: "password", value: secrets.password ?? "", required: Boolean(settings.camera_user) && !hasPassword, placeholder: hasPassword && t.stored, autocomplete: "new-password", onchange: (/** @type {any} */ { target }) => setSecret("password", target.value) })),
       ),
+    camera_user && field(settings, "camera_delay", { required: needsDelay(settings), hint: `${t.delayWhy} ${t.delayMeasure}` }, set),
     /^https:/i.test(settings.camera ?? "") &&
       h("label", { key: "certificate" }, t.cameraCertificate, isStored(draft, "has_certificate") && ` (${t.stored})`, h("input", { type: "file", accept: ".pem,.crt,.cer", onchange: async (/** @type {any} */ { target }) => setSecret("certificate", await target.files[0]?.text()) })),
     Object.keys(more).length > 0 && h("details", { key: "more", open: Object.keys(more).some((key) => key in settings) }, h("summary", null, t.moreSettings), h("div", { class: "fields" }, Object.entries(more).map(([key, look]) => field(settings, key, look, set)))),
@@ -147,8 +151,7 @@ function setAddress(draft, typed) {
   if (!after?.camera_user) draft.secrets = {};
   if (password) draft.secrets.password = unescaped(password);
   draft.attempt = 0;
-  const needsDelay = /^rtsp/i.test(camera) && !draft.settings.camera_delay;
-  edit(draft, { ...Object.fromEntries(stale.map((key) => [key, undefined])), camera, ...(user && { camera_user: unescaped(user) }), ...(needsDelay && { camera_delay: RTSP_DELAY }) });
+  edit(draft, { ...Object.fromEntries(stale.map((key) => [key, undefined])), camera, ...(user && { camera_user: unescaped(user) }) });
   return camera;
 }
 

@@ -509,6 +509,7 @@ export default {
   cameraCertificate: "相机证书（PEM，非公共 CA 签发时需要）",
   moreSettings: "更多设置",
   delayWhy: "图像到达时已过去的时间。设得太短会拍到上一个零件。",
+  delayMeasure: "拍摄正在计时的秒表并比较读数，再加上余量。格式如 300ms。",
   frozenWhy: "用于模拟器。启用后，画面冻结的相机可能放过不良品。",
   cameraModes: { continuous: "无触发线", "per-part": "触发线，PLC 同时触发", trigger: "触发线：每张图像即一个零件" },
   connectCamera: "连接",

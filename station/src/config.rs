@@ -54,8 +54,8 @@ pub struct StationConfig {
     pub region: Option<[u32; 4]>,
     /// Longest time from the trigger to the verdict.
     pub deadline: Duration,
-    /// How long after the trigger an image may arrive and still show the scene before it.
-    pub camera_delay: Duration,
+    /// How long after the trigger an image may arrive and still show the scene before it. `None` if nobody stated it.
+    pub camera_delay: Option<Duration>,
     /// The model's verdict for a good part.
     pub pass: String,
     /// The model's verdict for a bad part.
@@ -93,7 +93,7 @@ impl Default for StationConfig {
             recipes: BTreeMap::new(),
             region: None,
             deadline: Duration::from_secs(1),
-            camera_delay: Duration::ZERO,
+            camera_delay: None,
             pass: "OK".to_owned(),
             fail: "NOK".to_owned(),
             record: false,
@@ -122,7 +122,7 @@ impl StationConfig {
         check(self.ok_images_kept <= OK_IMAGES_MAX, "ok_images_kept", problem)?;
         check_time("deadline", self.deadline, MILLISECOND, MINUTE)?;
         let problem = "must be shorter than `deadline`, which includes it";
-        check(self.camera_delay < self.deadline, "camera_delay", problem)?;
+        check(self.delay() < self.deadline, "camera_delay", problem)?;
         for (key, word) in [("pass", &self.pass), ("fail", &self.fail)] {
             let is_word = (1..=32).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic());
             check(is_word, key, "must be the model's verdict: 1 to 32 ASCII characters, without spaces")?;
@@ -137,13 +137,27 @@ impl StationConfig {
         // Encoding, the network and decoding take a frame or more, so without a delay the image precedes the trigger.
         let problem = "must be set for an RTSP camera, whose images are old when they arrive; measure their age, \
                        often 100ms to 400ms";
-        check(!self.camera.is_rtsp() || !self.camera_delay.is_zero(), "camera_delay", problem)?;
+        check(!self.camera.is_rtsp() || !self.delay().is_zero(), "camera_delay", problem)?;
         let problem = "must be \"continuous\" with a timer, which is independent of the camera's trigger";
         check(!self.is_per_part() || !self.has_timer(), "camera_mode", problem)?;
         let problem = "has no effect with camera_mode = \"trigger\", where the image is the trigger";
-        check(!self.camera_triggers() || self.camera_delay.is_zero(), "camera_delay", problem)?;
+        check(!self.camera_triggers() || self.delay().is_zero(), "camera_delay", problem)?;
         self.trigger.validate()?;
         self.validate_standby()
+    }
+
+    /// The time from a trigger until an image counts.
+    pub fn delay(&self) -> Duration {
+        self.camera_delay.unwrap_or_default()
+    }
+
+    /// Why no part can pass, if an HTTP camera's delay is not stated. It is no part of [`Self::validate`], since a station
+    /// that an earlier release stored has to open.
+    pub fn missing_delay(&self) -> Option<&'static str> {
+        (self.camera_delay.is_none() && self.camera.is_http() && !self.camera.allow_frozen).then_some(
+            "`camera_delay` is missing, so an image may show the previous part: measure how old the camera's images \
+             are, and add a line such as camera_delay = \"300ms\"",
+        )
     }
 
     fn validate_models(&self) -> Result<(), InvalidStation> {

@@ -28,7 +28,7 @@ use crate::{
     cadence::Cadence,
     delivery::{CALLER_GAVE_UP, PLC_GAVE_UP, TriggerHabit, withdrawn},
     pair::Side,
-    status::Progress,
+    status::{Progress, pairing_doubt},
 };
 
 /// How long after its deadline a verdict may still be read or written. Its record waits that long.
@@ -110,7 +110,7 @@ impl Driver {
     ) -> Self {
         let config = Arc::clone(&next_config.borrow());
         let timing = Timing {
-            camera_delay: config.camera_delay,
+            camera_delay: config.delay(),
             deadline: config.deadline,
             mode: match config.camera.mode {
                 CameraMode::Continuous => Mode::Continuous,
@@ -329,8 +329,11 @@ impl Driver {
             }
         }
         self.trace(signals);
-        let may_be_per_part =
-            self.config.has_command() && !self.config.is_per_part() && !self.config.has_timer();
+        // With a stated delay, an image that counts was taken after its trigger, however the camera is paced.
+        let may_be_per_part = self.config.has_command()
+            && self.config.camera_delay.is_none()
+            && !self.config.is_per_part()
+            && !self.config.has_timer();
         self.progress.send_modify(|progress| {
             if progress.counts.missed != signals.counts.missed {
                 progress.last_missed = Some(now);
@@ -451,6 +454,10 @@ impl Driver {
         }
         if !self.config.has_model() {
             return Err(ErrorCode::NoModel);
+        }
+        if let Some((code, why)) = pairing_doubt(&self.config, self.cadence.is_per_part()) {
+            self.current.failure = Some((code, why));
+            return Err(code);
         }
         let (part, recipe) = self.describe(part);
         let Some(recipe) = self.config.recipe(recipe) else {

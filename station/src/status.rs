@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use lineside_station_camera::{CameraError, Health, Loss};
-use lineside_station_machine::{Counts, State};
+use lineside_station_machine::{Counts, ErrorCode, State};
 
 use crate::{
     Block, Inspection, PlcClientConfig, Protocol, S7Connection, StationConfig, Trace, TriggerConfig,
@@ -165,6 +165,8 @@ impl Status {
             problems.push("the station has stopped".to_owned());
         }
         problems.extend(camera.error.as_ref().map(CameraError::to_string));
+        let doubt = pairing_doubt(config, progress.looks_per_part).map(|(_, why)| why);
+        problems.extend(doubt.clone());
         // A PLC connects to only one of two servers.
         let needs_plc = !progress.stands_by || matches!(config.trigger, TriggerConfig::PlcClient(_));
         problems
@@ -172,7 +174,9 @@ impl Status {
         problems.extend(plc.as_ref().and_then(|plc| plc.rejected_request(now)));
         // A standby gets no next part that would end this problem.
         let last = progress.last.as_ref().filter(|_| !progress.stands_by);
-        if let Some(error) = last.and_then(|last| last.error.as_ref()) {
+        if let Some(error) =
+            last.and_then(|last| last.error.as_ref()).filter(|error| Some(&error.message) != doubt.as_ref())
+        {
             problems.push(format!("the last inspection ended with error {}: {}", error.code, error.message));
         }
         if progress.last_missed.is_some_and(|missed| now < missed + MISSED_SHOWN_FOR) {
@@ -255,11 +259,7 @@ impl Progress {
                     .to_owned()
             }),
         };
-        let per_part = self.looks_per_part.then_some(
-            "its camera sends one image for each trigger, so a part can get its neighbour's verdict: set camera_mode = \
-             \"per-part\"",
-        );
-        damaged.into_iter().chain(per_part.map(str::to_owned)).chain(self.image_warnings()).collect()
+        damaged.into_iter().chain(self.image_warnings()).collect()
     }
 
     /// The model's warnings about the last image, which a PLC does not see.
@@ -328,6 +328,17 @@ impl PlcStatus {
             (None, None) => Some(format!("no PLC is connected at {address}")),
         }
     }
+}
+
+/// Why an image may show another part than its trigger's, and the error that each part gets for it.
+pub(crate) fn pairing_doubt(config: &StationConfig, looks_per_part: bool) -> Option<(ErrorCode, String)> {
+    if let Some(why) = config.missing_delay() {
+        let remedy = "to its table. Then run `lineside config push FILE`. Or enter the delay under \"Change\" in the web UI";
+        return Some((ErrorCode::OldImage, format!("{why} {remedy}")));
+    }
+    let why = "its camera sends one image for each trigger, so an image may show another part: set camera_mode = \
+               \"per-part\", or `camera_delay` if the camera runs continuously";
+    looks_per_part.then(|| (ErrorCode::UnpairedImage, why.to_owned()))
 }
 
 fn counts<S: Serializer>(counts: &Counts, serializer: S) -> Result<S::Ok, S::Error> {

@@ -111,7 +111,7 @@ def release(commit):
 @pytest.mark.parametrize("commit", [None, pytest.param("0fd72e1", marks=pytest.mark.full)])
 def test_two_commands_replace_the_only_machine(tmp_path, nas, camera, commit):
     password = secret(tmp_path / "press-disk/camera.key", "lens cap")
-    keys = {"name": "eye", "member": "press", "model": MODEL, "deadline": "10s", "camera": camera}
+    keys = {"name": "eye", "member": "press", "model": MODEL, "deadline": "10s", "camera": camera, "camera_delay": "0s"}
     keys |= {"camera_user": "viewer", "camera_password_file": str(password)}
     station = "[[stations]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
     with machine(tmp_path, "press", station, binary=release(commit) if commit else BINARY) as press:

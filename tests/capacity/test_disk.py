@@ -55,6 +55,7 @@ class Station(Member):
 
     def __init__(self, home, camera, disk_mib, settings=""):
         station = {"name": "eye", "member": "press", "model": MODEL, "deadline": "20s", "camera": camera, "record": True}
+        station["camera_delay"] = "0s"
         (file := home / "own.toml").write_text(
             f"{settings}\n[[stations]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in station.items())
         )

@@ -272,7 +272,7 @@ def test_status_names_the_node_that_a_gateway_cannot_use_and_commands_name_one_w
 def test_a_pair_that_only_a_hub_joins_is_a_problem(plant, tmp_path):
     plant.add("hub", "gateway", plant.machine())
     station = 'name = "belt"\nmember = "press"\nstandby = "weld"\nmodel = "surface-defects"\ncamera = "http://127.0.0.1:9/"\n'
-    (tmp_path / "pair.toml").write_text(f"[[stations]]\n{station}")
+    (tmp_path / "pair.toml").write_text(f'[[stations]]\n{station}camera_delay = "0s"\n')
     for name in "press", "weld":
         plant.add(name, "up", plant.cell(), "--config", tmp_path / "pair.toml")
     plant.wait_until(lambda: "the pair of belt has no heartbeats: weld" in plant["hub"].run("status").stdout)

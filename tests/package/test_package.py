@@ -87,20 +87,26 @@ def installed_state(machine: Machine) -> tuple[set[str], str, str]:
 
 
 @pytest.mark.parametrize("name", ["archive", "debian"])
-def test_an_upgrade_of_a_release_that_needed_no_keys_stops_until_they_are_set(network: Network, name: str) -> None:
+def test_an_upgrade_of_a_release_that_needed_no_keys_or_delays_stops_until_they_are_set(network: Network, name: str) -> None:
     def installer(version: str) -> str:
         return f"{machine.unpack(version)}/install.sh" if name == "archive" else f"dpkg --install {machine.copy(DEBIAN, version)}"
 
     machine = network.machine(name)
     machine.run(f"{installer(RELEASED)} && lineside-setup --first && lineside models push {SAMPLES}/add")
+    station = f'[[stations]]\nname = "eye"\nmember = "{name}"\nrecord = true\ncamera = "http://127.0.0.1:8090/"\n'
+    machine.write("/etc/lineside/eye.toml", station)
+    machine.run("lineside config push /etc/lineside/eye.toml")
     upgrade, before = installer(NEW), installed_state(machine)
     stopped = machine.told(upgrade)
-    assert stopped.returncode == 1 and STEP in stopped.stderr, stopped
+    assert stopped.returncode == 1 and STEP in stopped.stderr and '"eye" at' in stopped.stderr, stopped
     assert installed_state(machine) == before
     if name == "debian":
         assert machine.run("dpkg-query --show -f '${Status} ${Version}' lineside") == f"install ok installed {RELEASED}"
 
-    machine.run(f"{STEP} && {upgrade}")
+    machine.run(STEP)
+    assert not machine.tries(upgrade), "the delay is still missing"
+    machine.write("/etc/lineside/eye.toml", f'{station}camera_delay = "0s"\n')
+    machine.run(f"lineside config push /etc/lineside/eye.toml && {upgrade}")
     assert machine.process() != before[-1]
     assert machine.add(has_key=False) == [4, 6]
 

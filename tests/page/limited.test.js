@@ -67,6 +67,7 @@ test("a station is commissioned with Next alone, and no image is lost", async ()
   assert.match(await page.getByLabel("Station name").evaluate((input) => input.validationMessage), /without spaces/);
   await fill("Station name", "plates");
   await fill("Camera address", `http://127.0.0.1:${camera.address().port}/`);
+  await fill("Image delay", "0s");
   await button("Connect").click();
   await page.getByText("64 × 64").waitFor();
   await next("Images");

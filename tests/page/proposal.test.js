@@ -49,6 +49,8 @@ test("a proposed region holds the part, and reaches the station once it is taken
   await go(page, "setup");
   await page.getByLabel("Station name").fill("combs");
   await page.getByLabel("Camera address").fill(`http://127.0.0.1:${camera.address().port}/`);
+  await page.keyboard.press("Tab");
+  await page.getByLabel("Image delay").fill("0s");
   await page.keyboard.press("Enter");
   await page.getByRole("link", { name: "Next: Images" }).click();
   await button("Files").click();

@@ -112,7 +112,7 @@ async function changeLine(t) {
     assert.ok(!now.error && Date.now() < end, now.error ?? "teaching does not end");
     taught = !now.running && now.taught;
   }
-  const settings = { name: STATION, member: "press", record: true, deadline: "10s", model: "plates", threshold: 0.5, camera: `http://127.0.0.1:${camera.address().port}/`, trigger: { kind: "modbus-client", address: plc.address } };
+  const settings = { name: STATION, member: "press", record: true, deadline: "10s", model: "plates", threshold: 0.5, camera: `http://127.0.0.1:${camera.address().port}/`, camera_delay: "0s", trigger: { kind: "modbus-client", address: plc.address } };
   await call("stations.apply", { settings, taught: { 0: taught.id }, accept: true });
   const [plates] = await switched();
   await cluster.recording("press");

@@ -75,7 +75,10 @@ test("a wrong password is a fixed error, and the right one gives the image", asy
   await page.getByRole("link", { name: "Add a station" }).click();
   await field("Station name").fill("cells");
   await field("Camera address").fill(`http://admin:wrong@${address}`);
-  await field("Camera address").press("Enter");
+  await field("Camera address").press("Tab");
+  assert.ok(await field("Image delay").evaluate((input) => input.validity.valueMissing), "the delay is asked for, and has no default");
+  await field("Image delay").fill("0s");
+  await field("Image delay").press("Enter");
   await page.getByRole("alert").getByText("camera_login").waitFor();
   await assertStatus(page, /camera/, 502);
   assert.ok(rejected > 0);
@@ -221,7 +224,7 @@ test("the applied station gives its verdicts to the PLC", async () => {
   await page.locator("dialog").waitFor({ state: "detached" });
 });
 
-test("a changed region warns until the model is taught again, and the password is not asked for", async () => {
+test("a changed region is a problem until the model is taught again, and the password is not asked for", async () => {
   await go(page, "stations/cells");
   await page.getByRole("link", { name: "Change" }).click();
   assert.equal(await field("Password").getAttribute("placeholder"), "stored");

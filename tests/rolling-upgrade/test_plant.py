@@ -32,6 +32,7 @@ class Plant(Cluster):
 
     def push_station(self, **more):
         keys = {"name": STATION, "member": "press", "model": "plates", "deadline": "30s", "record": True, **more}
+        keys["camera_delay"] = "0s"
         # Its images take turns, so each of two members may always get the same one.
         keys |= {"camera": f"http://127.0.0.1:{self.camera.server_port}/", "camera_allow_frozen": "standby" in more}
         table = "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())

@@ -120,7 +120,9 @@ def test_the_standby_has_the_camera_s_password_and_needs_no_ca_host(pair):
     pair.add_web_camera(login="")
     settings = {"name": NAME, "member": "press", "standby": "weld", "model": "reader", "deadline": "20s"}
     with pair.lan.inside("press"):
-        Engineer(pair.press).apply(settings | {"camera": pair.camera["url"], "camera_user": USER}, password=PASSWORD)
+        Engineer(pair.press).apply(
+            settings | {"camera": pair.camera["url"], "camera_user": USER, "camera_delay": "0s"}, password=PASSWORD
+        )
     pair.settle()
     pair.press.kill()
     pair.wait_until(lambda: pair.active("weld") == "weld")
@@ -134,7 +136,7 @@ def test_an_apply_that_fails_leaves_the_password_as_it_was(pair):
 
     pair.add_web_camera(login="")
     settings = {"name": NAME, "member": "press", "standby": "weld", "model": "reader", "deadline": "20s"}
-    settings |= {"camera": pair.camera["url"], "camera_user": USER}
+    settings |= {"camera": pair.camera["url"], "camera_user": USER, "camera_delay": "0s"}
     with pair.lan.inside("press"):
         engineer = Engineer(pair.press)
         engineer.apply(settings, password=PASSWORD)
@@ -156,7 +158,7 @@ def test_the_loss_of_the_first_machine_during_an_apply_leaves_one_recipe_on_both
     pair.press.command("certs", "add-host", "weld")
     key = pair.press.command("keys", "create", "--name", "anna", "--role", "engineer")["key"]
     settings = {"name": NAME, "member": "press", "standby": "weld", "model": "reader", "deadline": "20s"}
-    settings |= {"camera": pair.camera["url"], "camera_user": USER}
+    settings |= {"camera": pair.camera["url"], "camera_user": USER, "camera_delay": "0s"}
     with pair.lan.inside("weld"), ThreadPoolExecutor(1) as threads:
         engineer = Engineer(pair.weld, key)
         engineer.apply(settings, password=PASSWORD)

@@ -29,6 +29,8 @@ def station(name, camera, trigger=None, recipes=None, **keys):
     models = {f"recipes.{number}": model for number, model in recipes.items()} if recipes else {"model": "reader"}
     keys = {"name": name, "member": "line", **models, "deadline": "10s", **keys}
     keys |= {"camera" if key == "url" else f"camera_{key}": value for key, value in camera.items()}
+    if camera.get("url", "").startswith("http"):
+        keys.setdefault("camera_delay", "0s")
     keys |= {f"trigger.{key}": value for key, value in (trigger or {}).items()}
     return "[[stations]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
 

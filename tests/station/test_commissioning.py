@@ -77,7 +77,7 @@ def engineer(line, belt):
 
 
 def table(name, camera, **keys):
-    return {"name": name, "member": "belt", "model": "reader", "deadline": "10s", "camera": camera, **keys}
+    return {"name": name, "member": "belt", "model": "reader", "deadline": "10s", "camera": camera, "camera_delay": "0s", **keys}
 
 
 def files_with(member, text):
@@ -104,6 +104,7 @@ def test_a_camera_test_gives_a_fixed_error_and_follows_no_redirect(engineer, odd
         ({"camera_command": ["true"]}, "only an administrator"),
         ({"camera_user": "a", "camera_password_file": "key.pem"}, "only an administrator"),
         ({"camera_ca_file": "ca.pem"}, "only an administrator"),
+        ({"camera_delay": "none"}, 'camera_delay = "'),
         ({"camera": "/tmp/image.png"}, "camera"),
         ({"camera": "/dev/../tmp/image.png"}, "camera"),
         ({"camera": "http://a:b@127.0.0.1/"}, "their own fields"),

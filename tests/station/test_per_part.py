@@ -84,12 +84,13 @@ def test_a_program_that_leaves_several_triggers_without_an_image_is_restarted(pl
     line.wait_for_camera("hung")
 
 
-def test_such_a_camera_without_the_setting_gets_a_warning(plant):
+def test_such_a_camera_without_the_setting_passes_no_part_once_that_shows(plant):
     line, cameras = plant
     cameras["unset"].fire(Part(0))
     line.wait_for_camera("unset")
     for number in range(1, 6):
         time.sleep(0.2)
-        assert verdict(inspect(plant, "unset", Part(number))) == Part(number).verdict
+        result = inspect(plant, "unset", Part(number))
+        assert verdict(result) == Part(number).verdict if number < 5 else result["error"]["name"] == "unpaired_image"
     assert "unset: its camera sends one image for each trigger" in line.run("stations").stdout
     line.wait_until(lambda: "per-part" in line.run("status").stdout)

@@ -15,7 +15,7 @@ def test_a_pinned_version_is_kept_switched_and_restored_without_a_restart(tmp_pa
         def push(version):
             (file := tmp_path / "cell.toml").write_text(
                 f'[[stations]]\nname = "cell"\nmember = "line"\nmodel = "reader"\nversion = {version}\n'
-                f'deadline = "10s"\nrecord = true\ncamera = "{camera}"\n'
+                f'deadline = "10s"\nrecord = true\ncamera = "{camera}"\ncamera_delay = "0s"\n'
                 f'camera_user = "{USER}"\ncamera_password_file = "lens"\n'
             )
             line.command("config", "push", file)

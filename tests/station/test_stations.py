@@ -46,7 +46,7 @@ def line(tmp_path_factory, models, web):
         station("snapshot", {"url": web.url("snapshot", "snapshot"), "user": USER, "password_file": "camera.key"}),
         station("mjpeg", web.url("stream", "mjpeg", LOGIN)),
         station("freezing", web.url("snapshot", "freezing", LOGIN)),
-        station("command", {"command": ["sh", "-c", SCRIPT, str(home)], "timeout": "1s"}),
+        station("command", {"command": ["sh", "-c", SCRIPT, str(home)], "timeout": "1s", "delay": "0s"}),
         station("timer", web.url("snapshot", "timer", LOGIN), {"kind": "timer", "interval": "300ms"}),
         station("plc", web.url("snapshot", "plc", LOGIN), modbus_server(PORT)),
         station("locked", web.url("snapshot", "locked", f"{USER}:{SECRET}-old@")),

@@ -79,7 +79,7 @@ class Line(Member):
 
     def __init__(self, home, camera):
         station = {"name": "press", "member": "line", "model": "plates", "deadline": "30s", "record": True}
-        station["camera"] = f"http://127.0.0.1:{camera.server_port}/"
+        station |= {"camera": f"http://127.0.0.1:{camera.server_port}/", "camera_delay": "0s"}
         keys = "".join(f"{key} = {json.dumps(value)}\n" for key, value in station.items())
         (home / "line.toml").write_text(f"[records]\nok_image_share = 1.0\n[[stations]]\n{keys}")
         super().__init__(home, "line", binary=PROGRAM, settings={"LINESIDE_CONFIG": str(home / "line.toml")})

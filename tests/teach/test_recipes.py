@@ -21,7 +21,7 @@ class Press:
     def __init__(self, member, camera):
         self.member, self.camera, self.engineer = member, camera, Engineer(member)
         self.table = {"name": "press", "member": member.name, "deadline": "30s", "record": True}
-        self.table["camera"] = f"http://127.0.0.1:{camera.server_port}/"
+        self.table |= {"camera": f"http://127.0.0.1:{camera.server_port}/", "camera_delay": "0s"}
 
     def teach(self, recipe, model, region):
         path = f"/v1/teaching/press/images?label=good&recipe={recipe}"

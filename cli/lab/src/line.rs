@@ -63,6 +63,7 @@ name = "{name}"
 member = "{member}"
 model = "{model}"
 camera = "{url}"
+camera_delay = "0s"
 deadline = "{deadline}s"
 record = {record}
 "#

@@ -90,6 +90,7 @@ fn check(args: CheckArgs) -> Outcome {
         None => (args.settings.config_source(Vec::new()).settings()?, "the configuration".to_owned()),
     };
     loaded.check(true)?;
+    loaded.check_delays()?;
     // A file that is checked on its own may be meant for another machine.
     if args.file.is_none() {
         for missing in loaded.missing_upstream_files(&[]) {

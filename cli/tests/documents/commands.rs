@@ -54,7 +54,7 @@ fn status_counts_stations_and_a_model_named_list_is_reachable() {
     let address = camera.local_addr().expect("it is bound");
     let settings = format!(
         "member.name = 'press'\n\
-         [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\ncamera = 'http://{address}'"
+         [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\ncamera = 'http://{address}'\ncamera_delay = '0s'"
     );
     let mut shell = Shell::new();
     shell.run(&format!("echo \"{settings}\" > ~/press.toml"));

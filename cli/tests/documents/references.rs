@@ -261,7 +261,9 @@ fn all_metrics() -> String {
          [[brokers]]\nname = 'in'\nkind = 'folder'\nurl = '$HOME/in'\nmodel = 'add'\n\
          [[upstreams]]\nname = 'hq'\nurls = 'http://{nats_address}'\nprotocol = 'oip'\nrequests_per_day = 9\n\
          [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\nrecord = true\ncamera = 'http://{nats_address}'\n\
+         camera_delay = '0s'\n\
          [[stations]]\nname = 'two'\nmember = 'press'\nstandby = 'weld'\nrecord = true\ncamera = 'http://{nats_address}'\n\
+         camera_delay = '0s'\n\
          [[routes]]\nmodel = 'add'\n[[routes.targets]]\nupstream = 'hq'\nwhen = ['full']"
     );
     shell.run(&format!("mkdir ~/in; echo \"{settings}\" > ~/all.toml"));

@@ -433,7 +433,7 @@ fn times_ms(draft: &StationConfig, plan: &Plan, replays: &[Replay], row: Option<
     let last = row.map(|row| row["last"].clone()).unwrap_or_default();
     if times.is_empty() {
         let wait_ms =
-            last["image_wait_ms"].as_f64().unwrap_or_default().max(draft.camera_delay.as_secs_f64() * 1000.0);
+            last["image_wait_ms"].as_f64().unwrap_or_default().max(draft.delay().as_secs_f64() * 1000.0);
         times.extend(
             plan.taught.values().filter_map(|taught| Some(wait_ms + taught.part_ms?)).reduce(f64::max),
         );

@@ -295,6 +295,7 @@ impl Stations {
         let problem = place_any(station, roster.rows())
             .err()
             .or(of_members.err())
+            .or_else(|| station.missing_delay().map(str::to_owned))
             .or_else(|| problems::region_conflict(station, roster.models()))
             .or_else(|| Some(others.find_map(|other| station.conflict(other))?.to_string()));
         match problem {
@@ -303,7 +304,7 @@ impl Stations {
         }
     }
 
-    /// What would keep the station from giving verdicts, or make them doubtful.
+    /// What would keep the station from giving verdicts, or its PLC from reaching it.
     pub(super) fn warnings(&self, config: &StationConfig) -> Vec<String> {
         let roster = self.directory.cluster_state.roster();
         // Its nodes load an earlier version once a recipe names it. One that they do not have is a blocker.
@@ -311,7 +312,6 @@ impl Stations {
         let mut warnings = problems::of_models(config, roster.models(), |name| {
             is_served(name) || self.shared.routing.covers(name)
         });
-        warnings.extend(problems::changed_regions(config, roster.models()));
         warnings.extend(address_warning(&self.directory.config(), config));
         warnings
     }

@@ -101,9 +101,10 @@ impl Table for StationConfig {
         camera_ca_file(camera.ca_file): "the path of a file, or \"auto\"";
         "For HTTPS, the camera's own certificate or that of its CA (PEM), found like the password file.
         \"auto\" uses the system's CAs."
-        camera_delay: "a duration, for example \"80ms\"";
+        camera_delay: "a duration, for example \"80ms\", or \"none\"" as OrNone;
         "How old an image can be when it arrives. The first image that arrives this long after the trigger
-        is used. Too short a delay shows the previous part. An RTSP camera needs one."
+        is used. Too short a delay shows the previous part. An RTSP camera needs one above 0. An HTTP
+        camera needs one too, which may be \"0s\", unless it has `camera_allow_frozen`."
         camera_timeout(camera.timeout): "a duration from 100ms to 24h";
         "Time without an image after which the connection or the program is started again. For a per-part
         camera, it counts from the third trigger in a row without an image."
@@ -171,6 +172,22 @@ impl LoadedConfig {
     pub fn check_pushable(&self) -> Result<(), InvalidConfig> {
         let stations = self.config.stations.iter();
         fail_on(stations.filter_map(|station| pushed_command(station, self.origin(&path(station)))).collect())
+    }
+
+    /// Checks settings that are about to be used for stations that would open, but pass no part.
+    ///
+    /// # Errors
+    /// A station lacks its camera's delay.
+    pub fn check_delays(&self) -> Result<(), InvalidConfig> {
+        let mistake = |station: &StationConfig| {
+            Some(Mistake::Conflict {
+                place: self.origin(&path(station)).clone(),
+                key: StationConfig::SECTION.to_owned(),
+                why: format!("station {}: {}", station.name, station.missing_delay()?),
+                remedy: "add it to this table; docs/guides/stations.md says how to measure it",
+            })
+        };
+        fail_on(self.config.stations.iter().filter_map(mistake).collect())
     }
 }
 

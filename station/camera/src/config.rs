@@ -135,6 +135,12 @@ impl CameraConfig {
         self.url.as_ref().or(self.command.first()).map(|text| redact(text)).unwrap_or_default()
     }
 
+    /// Whether it is an HTTP snapshot or an MJPEG stream.
+    #[must_use]
+    pub fn is_http(&self) -> bool {
+        matches!(self.source(), Ok(Source::Web(_)))
+    }
+
     /// Whether it is an RTSP stream.
     #[must_use]
     pub fn is_rtsp(&self) -> bool {

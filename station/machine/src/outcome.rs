@@ -60,7 +60,7 @@ pub enum ErrorCode {
     NoImage = 2,
     /// The camera repeats one image.
     FrozenImage = 3,
-    /// The image arrived before the trigger and the camera delay.
+    /// The image arrived before the trigger and the camera delay, or that delay is not known.
     OldImage = 4,
     /// No node serves the model.
     ModelUnavailable = 5,
@@ -144,7 +144,7 @@ impl ErrorCode {
             Self::CameraDown => ("camera_down", "the camera is down"),
             Self::NoImage => ("no_image", "the camera sent no image in time"),
             Self::FrozenImage => ("frozen_image", "the camera repeats one image"),
-            Self::OldImage => ("old_image", "the image is older than the trigger"),
+            Self::OldImage => ("old_image", "the image may be older than the trigger"),
             Self::ModelUnavailable => ("model_unavailable", "no node serves the model"),
             Self::Overloaded => ("overloaded", "the cluster is overloaded"),
             Self::InferenceFailed => ("inference_failed", "the inference failed"),

@@ -6,7 +6,7 @@ fn station(trigger: TriggerConfig) -> StationConfig {
         member: "edge".to_owned(),
         model: "seals".to_owned(),
         camera: CameraConfig { url: Some("rtsp://cam/1".to_owned()), ..CameraConfig::default() },
-        camera_delay: MILLISECOND,
+        camera_delay: Some(MILLISECOND),
         trigger,
         ..StationConfig::default()
     }
@@ -74,8 +74,9 @@ fn mistakes_are_rejected_by_key() {
         (StationConfig { name: "a/b".to_owned(), ..call() }, "name"),
         (StationConfig { member: String::new(), ..call() }, "member"),
         (StationConfig { deadline: MINUTE + MILLISECOND, ..call() }, "deadline"),
-        (StationConfig { camera_delay: call().deadline, ..call() }, "camera_delay"),
-        (StationConfig { camera_delay: Duration::ZERO, ..call() }, "camera_delay"),
+        (StationConfig { camera_delay: Some(call().deadline), ..call() }, "camera_delay"),
+        (StationConfig { camera_delay: Some(Duration::ZERO), ..call() }, "camera_delay"),
+        (StationConfig { camera_delay: None, ..call() }, "camera_delay"),
         (StationConfig { pass: "all right".to_owned(), ..call() }, "pass"),
         (StationConfig { fail: "OK".to_owned(), ..call() }, "fail"),
         (StationConfig { threshold: Some(1.0), ..call() }, "threshold"),
@@ -119,7 +120,7 @@ fn what_cannot_fail_over_has_no_standby() {
     let with_camera = |url: &str, mode: CameraMode| {
         let trigger = (mode != CameraMode::Continuous).then(|| "Line1".to_owned());
         let camera = CameraConfig { url: Some(url.to_owned()), mode, trigger, ..CameraConfig::default() };
-        StationConfig { camera, camera_delay: Duration::ZERO, ..call() }
+        StationConfig { camera, camera_delay: None, ..call() }
     };
     for valid in [
         call(),

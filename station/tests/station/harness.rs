@@ -57,6 +57,7 @@ impl TestStation {
             standby: standby.map(str::to_owned),
             model: "seals".to_owned(),
             camera: CameraConfig { url, timeout: PATIENCE, ..CameraConfig::default() },
+            camera_delay: Some(Duration::ZERO),
             trigger,
             deadline,
             ..StationConfig::default()

@@ -115,6 +115,7 @@ impl PushArgs {
         let bytes = std::fs::read(&file).map_err(|error| unreadable(error.to_string()))?;
         let loaded = Settings::load_file(&file, &bytes)?;
         loaded.check_pushable()?;
+        loaded.check_delays()?;
         let text = lineside_disk::text::read(bytes).map_err(|error| unreadable(error.to_string()))?;
         let text = if replace { [REPLACES_ALL, &text].concat() } else { text };
         options.push(&text, Some(&loaded))
@@ -164,6 +165,8 @@ pub(in crate::commands) async fn push(
         ));
     }
     check_unset(rows, text)?;
+    // An undo or a restore may bring back what an earlier release stored.
+    parse(text).map_or(Ok(()), |settings| settings.check_delays())?;
     let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
     let push =
         SettingsPush::new(client, rows, &members, to, text, user.as_deref().unwrap_or("an administrator"))

@@ -29,7 +29,9 @@ const fn remedy(code: ErrorCode) -> &'static str {
         ErrorCode::CameraDown => "`lineside stations` says why; check the camera's power, cable and login",
         ErrorCode::NoImage => "check the camera's network and trigger, or raise `deadline`",
         ErrorCode::FrozenImage => "restart the camera; for a synthetic source, set `camera_allow_frozen`",
-        ErrorCode::OldImage => "lower the camera's resolution or frame rate",
+        ErrorCode::OldImage => {
+            "set `camera_delay` if it is missing, or lower the camera's resolution or frame rate"
+        }
         ErrorCode::ModelUnavailable => "`lineside models` shows why",
         ErrorCode::Overloaded => "add a node, or send fewer other requests",
         ErrorCode::InferenceFailed => "`lineside stations` has the model's message",
@@ -43,7 +45,9 @@ const fn remedy(code: ErrorCode) -> &'static str {
         ErrorCode::DamagedImage => {
             "check the camera's network; `lineside stations` names the setting to change"
         }
-        ErrorCode::UnpairedImage => "check the trigger wire, and pause the line for longer than `deadline`",
+        ErrorCode::UnpairedImage => {
+            "check `camera_mode` and the trigger wire, and pause the line for longer than `deadline`"
+        }
         ErrorCode::ImageCheck => "check the light, the lens and the focus",
         ErrorCode::UnknownRecipe => {
             "have the PLC set the recipe before the trigger, or add its number to `recipes`"

@@ -24,6 +24,9 @@ impl Config {
     /// Returns what determines a station's verdicts, given the routes in these settings.
     pub fn judging(&self, station: &StationConfig) -> Judging {
         let RoutingConfig { upstreams, routes } = &self.gateway.routing;
+        // A delay of 0 judges like none. A member of 0.7.0 omits it, and the other member's hash has to equal its own.
+        let camera_delay = station.camera_delay.filter(|delay| !delay.is_zero());
+        let station = &StationConfig { camera_delay, ..station.clone() };
         let mut settings =
             non_default_keys(station, |key| !IGNORED.contains(&key) && !key.ends_with("_file"));
         let mut models = BTreeMap::new();

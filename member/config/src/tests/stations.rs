@@ -134,6 +134,25 @@ fn a_command_comes_only_from_the_members_own_file() {
 }
 
 #[test]
+fn an_http_camera_without_a_delay_opens_but_fails_the_check() {
+    let genicam = format!("{STATION}camera = 'genicam://7'");
+    for (text, is_complete) in [
+        (with_camera(""), false),
+        (with_camera("").replace("http:", "HTTPS:"), false),
+        (with_camera("camera_delay = 'none'"), false),
+        (with_camera("camera_delay = '0s'"), true),
+        (with_camera("camera_allow_frozen = true"), true),
+        (genicam, true),
+    ] {
+        let loaded = read(&text).unwrap();
+        assert_eq!(loaded.check_delays().is_ok(), is_complete, "{text}");
+        let shown = read(&loaded.to_toml(Style::Plain)).unwrap();
+        assert_eq!(shown.check_delays().is_ok(), is_complete, "`config show` states no delay: {text}");
+    }
+    assert!(error_text(read(&with_camera("")).unwrap().check_delays()).contains("camera_delay = \""));
+}
+
+#[test]
 fn a_pushed_station_reads_only_secrets() {
     let login = |file: &str| with_camera(&format!("camera_user = 'admin'\ncamera_password_file = '{file}'"));
     let file = pushed("", &login("cam.key")).unwrap().stations.remove(0).camera.password_file.unwrap();
@@ -183,6 +202,8 @@ fn both_members_of_a_pair_judge_alike_until_a_key_or_a_route_changes() {
     };
     assert_eq!(judging("record = true"), first);
     assert_eq!(judging(&route("other")), first);
+    assert_eq!(judging("camera_delay = '0s'"), first);
+    assert_ne!(judging("camera_delay = '1ms'"), first);
     assert_ne!(judging("region = [0, 0, 9, 9]"), first);
     let routed = judging(&route("part"));
     assert_ne!(routed.settings, first.settings);

@@ -58,7 +58,6 @@ pub(super) struct LocalStation {
     /// Why the station does not yet run with its latest settings.
     pub(super) switch_blocker: Option<String>,
     pub(super) model_problems: Vec<String>,
-    pub(super) model_warnings: Vec<String>,
     pub(super) has_image_check: Option<bool>,
     pub(super) missed_defects_unknown: bool,
 }
@@ -69,7 +68,6 @@ impl LocalStation {
         status.problems.extend(self.images.problem());
         status.problems.extend(self.switch_blocker.clone());
         status.problems.extend(self.model_problems.iter().cloned());
-        status.warnings.extend(self.model_warnings.iter().cloned());
         status.image_check = self.has_image_check;
         status.missed_defects_unknown = self.missed_defects_unknown;
         status

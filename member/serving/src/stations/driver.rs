@@ -226,7 +226,6 @@ impl Driver {
                 tally,
                 switch_blocker: None,
                 model_problems: Vec::new(),
-                model_warnings: Vec::new(),
                 has_image_check: None,
                 missed_defects_unknown: false,
             };
@@ -273,7 +272,6 @@ impl Driver {
                     let has_route =
                         |name: &str| gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(name));
                     local.model_problems = problems::of_models(&running, models, has_route);
-                    local.model_warnings = problems::changed_regions(&running, models);
                     local.has_image_check = problems::has_image_check(&running, models);
                     local.missed_defects_unknown = problems::missed_defects_unknown(&running, models);
                     let status = directory.status(local);

@@ -80,7 +80,7 @@ fn model_problem(
             "its model {name} takes no images: write a [predict] section into its model.toml"
         ));
     }
-    if let Some(conflict) = double_region_problem(recipe, model) {
+    if let Some(conflict) = region_problem(recipe, model) {
         return Some(conflict);
     }
     let mut tasks = model.engine.iter().flat_map(|engine| &engine.tasks);
@@ -137,7 +137,7 @@ pub(super) fn version_problem(
         let is_inverted = verdicts(model).is_some_and(|labels| labels.get(1) == Some(&station.pass));
         let inverted =
             || format!("the model {name} says {} of a bad part: correct `pass` and `fail`", station.pass);
-        is_inverted.then(inverted).or_else(|| double_region_problem(recipe, model))
+        is_inverted.then(inverted).or_else(|| region_problem(recipe, model))
     })
 }
 
@@ -157,10 +157,10 @@ fn double_region_problem(recipe: &Recipe, model: &ModelInfo) -> Option<String> {
     })
 }
 
-/// Warns about each model that was taught on another part of the image.
-pub fn changed_regions(station: &StationConfig, models: &[ModelInfo]) -> Vec<String> {
-    per_recipe(station, |recipe| {
-        let why = framing(serving(recipe, models)?).filter(|it| !it.has_region)?.misfit(recipe.region)?;
+/// Reports a model that gets another part of the image than it was taught on, so that its threshold means nothing.
+fn region_problem(recipe: &Recipe, model: &ModelInfo) -> Option<String> {
+    double_region_problem(recipe, model).or_else(|| {
+        let why = framing(model)?.misfit(recipe.region)?;
         Some(format!("its model {} {why}: teach it again", recipe.model))
     })
 }
@@ -193,6 +193,21 @@ mod tests {
             tasks: vec![Task::Predict],
             engine: Some(engine.into()),
             ..testing::model("part", ModelState::Ready)
+        }
+    }
+
+    #[test]
+    fn a_verdict_on_another_region_than_the_taught_one_is_discarded() {
+        let taught = Some([0, 0, 9, 9]);
+        let mut model = model_with_verdicts(&["OK", "NOK"]);
+        model.engine.as_mut().unwrap().tasks[0].output.as_mut().unwrap().framing =
+            Some(Framing { has_region: false, station_region: taught });
+        let (version, models) = (model.version.to_string(), [model]);
+        for region in [taught, Some([0, 0, 90, 90]), None] {
+            let station = StationConfig { model: "part".to_owned(), region, ..StationConfig::default() };
+            let problem = version_problem(&station, &station.recipe(None).unwrap(), &models, &version);
+            assert_eq!(problem.is_none(), region == taught);
+            assert_eq!(of_models(&station, &models, |_| false), Vec::from_iter(problem));
         }
     }
 
