@@ -31,7 +31,7 @@ mod writer;
 
 pub use lineside_wire::{
     InvalidVerdict, Verdict,
-    summary::{Label, Prediction},
+    summary::{Label, PredictionJson},
 };
 
 #[expect(deprecated, reason = "released programs import it from here")]

@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn large_predictions_fill_the_queue_by_their_bytes() {
         let prediction =
-            Some(crate::Prediction { json: vec![0; PREDICTION_BYTES_MAX].into(), ..Default::default() });
+            Some(crate::PredictionJson { json: vec![0; PREDICTION_BYTES_MAX].into(), ..Default::default() });
         let mut queue = Queue::default();
         let mut push = || {
             queue.push(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lineside_wire::{
     Verdict,
-    summary::{Label, Prediction},
+    summary::{Label, PredictionJson},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub struct NewRecord {
     /// The verdict that the caller got.
     pub verdict: Verdict,
     /// The model's response, with its summary.
-    pub prediction: Option<Prediction>,
+    pub prediction: Option<PredictionJson>,
     /// Why there is no verdict.
     pub error: Option<Failure>,
     /// How long it took.

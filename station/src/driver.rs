@@ -18,7 +18,7 @@ use lineside_station_machine::{
 };
 use lineside_wire::{
     PART_BYTES_MAX, RequestClient,
-    summary::{Prediction, Summary, VerdictWords},
+    summary::{PredictionJson, Summary, VerdictWords},
     wall_clock,
 };
 
@@ -71,7 +71,7 @@ struct Current {
     caller: Option<Caller>,
     image: Option<Image>,
     model_version: Option<String>,
-    prediction: Option<Prediction>,
+    prediction: Option<PredictionJson>,
     /// What the camera or the model said about its failure.
     failure: Option<(ErrorCode, String)>,
 }

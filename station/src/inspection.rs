@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
 use lineside_station_machine::{ErrorCode, Outcome};
-use lineside_wire::{RequestClient, summary::Prediction};
+use lineside_wire::{RequestClient, summary::PredictionJson};
 
 use crate::{Recipe, StationConfig};
 
@@ -52,7 +52,7 @@ pub struct ModelResponse {
     /// The version that ran.
     pub model_version: Option<String>,
     /// The JSON object that `/predict` returns, with its summary.
-    pub prediction: Prediction,
+    pub prediction: PredictionJson,
 }
 
 /// Why there is no prediction. Each variant holds a message for the operator.
@@ -114,7 +114,7 @@ pub struct Inspection {
     /// The version that ran.
     pub model_version: Option<String>,
     /// The model's response, if it came in time.
-    pub prediction: Option<Prediction>,
+    pub prediction: Option<PredictionJson>,
     /// From the trigger to the image.
     #[serde(rename = "image_wait_ms", serialize_with = "optional_millis")]
     pub image_wait: Option<Duration>,

@@ -13,8 +13,7 @@ use tokio::{
 
 use lineside_station_camera::{Camera, CameraError, Frame, Health, TestFailure};
 use lineside_station_machine::State;
-use lineside_wire::{PART_BYTES_MAX, RequestClient, image_check::ImageReport};
-use serde::Deserialize;
+use lineside_wire::{PART_BYTES_MAX, RequestClient, doubt::Doubts, image_check::ImageReport};
 use tracing::Instrument;
 
 use crate::{
@@ -232,13 +231,8 @@ impl StationHandle {
 
     /// What the image check measured of the last part, if that has a prediction.
     pub fn last_image_report(&self) -> Option<ImageReport> {
-        #[derive(Deserialize)]
-        struct Prediction {
-            image_check: ImageReport,
-        }
-
         let json = self.progress.borrow().last_prediction.clone()?;
-        serde_json::from_slice::<Prediction>(&json).ok().map(|prediction| prediction.image_check)
+        serde_json::from_slice::<Doubts>(&json).ok()?.image_check
     }
 
     /// The station's state now.

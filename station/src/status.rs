@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use lineside_wire::doubt::Doubts;
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -264,14 +265,9 @@ impl Progress {
 
     /// The model's warnings about the last image, which a PLC does not see.
     fn image_warnings(&self) -> Vec<String> {
-        #[derive(Deserialize)]
-        struct Prediction {
-            warnings: Vec<String>,
-        }
-
         let json = self.last_prediction.as_deref().unwrap_or_default();
-        let Ok(Prediction { warnings }) = serde_json::from_slice(json) else { return Vec::new() };
-        warnings.into_iter().take(IMAGE_WARNINGS_MAX).collect()
+        let Doubts { warnings, .. } = serde_json::from_slice(json).unwrap_or_default();
+        warnings.into_iter().take(IMAGE_WARNINGS_MAX).map(String::from).collect()
     }
 }
 

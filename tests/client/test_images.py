@@ -33,7 +33,6 @@ EXACT = {
     **{f"{mode}.bmp": saved(RGB.convert(mode), "BMP") for mode in ("1", "L", "P", "RGB")},
     **{f"{mode}.tiff": saved(RGBA.convert(mode), "TIFF") for mode in ("1", "L", "RGB", "RGBA")},
     **{f"turned-{turn}.{kind}": saved(RGB, kind, turn) for turn in range(2, 9) for kind in ("png", "tiff")},
-    **{f"frames.{kind}": saved(RGB, kind, save_all=True, append_images=[FLIPPED]) for kind in ("png", "tiff")},
     "turned-gray.tiff": saved(RGB.convert("L"), "TIFF", 6),
     "transparent.png": saved(RGB.quantize(4), "PNG", transparency=1),
     "gray16.png": saved(gray16("I;16", "<"), "PNG"),
@@ -44,7 +43,6 @@ FILES = {
     **EXACT,
     **{f"{mode}.jpeg": saved(RGB.convert(mode), "JPEG") for mode in ("L", "RGB", "CMYK")},
     "turned.jpeg": saved(RGB, "JPEG", 6),
-    "frames.mpo": saved(RGB, "MPO", save_all=True, append_images=[FLIPPED]),
     "CMYK.tiff": saved(Image.frombytes("CMYK", RGBA.size, RGBA.tobytes()), "TIFF"),
     "rgb16.png": encode(DEEP[..., :3], "RGB"),
     "rgba16.png": encode(DEEP, "RGB"),
@@ -98,8 +96,9 @@ def test_the_object_counts_where_it_differs_from_its_file(predict, tmp_path):
     for overwritten in (saved(FLIPPED, "PNG"), b"no image"):
         file.write_bytes(overwritten)
         assert predict(loaded) == predict(RGB)
-    for name in ("frames.png", "frames.tiff"):
-        frames = Image.open(io.BytesIO(FILES[name]))
+    for kind in ("png", "tiff"):
+        frames = Image.open(io.BytesIO(saved(RGB, kind, save_all=True, append_images=[FLIPPED])))
+        assert predict(frames) == predict(RGB)
         frames.seek(1)
         assert predict(frames) == predict(FLIPPED)
 

@@ -14,23 +14,32 @@ from PIL import Image
 SAMPLES = ROOT / "models/samples/surface-defects"
 GOOD, BAD = (np.asarray(Image.open(SAMPLES / f"{name}-00.png")) for name in ("ok", "scratch"))
 NEW_SUBFILE_TYPE, FILL_ORDER, MAX_SAMPLE_VALUE, SAMPLE_FORMAT = 254, 266, 281, 339
+LABELS = ["ok", "scratch", "dent", "stain", "crack"]
 DEPTHS = [10, 12, 14, 16]
 
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory):
-    """`surface-defects` has an image check and no depth, `plain` has neither, and `bits-N` has both."""
+    """`surface-defects` has an image check and no depth, `plain` has neither, and `bits-N` has both.
+
+    The scores of `lenient` pass every image, and those of `strict` none.
+    """
     home = tmp_path_factory.mktemp("image-files")
     models = copy_models(home / "models", ["surface-defects"])
     settings = (models / "surface-defects/model.toml").read_text()
     variants = {f"bits-{bits}": settings.replace("[predict]\n", f"[predict]\nbit_depth = {bits}\n") for bits in DEPTHS}
     variants["plain"] = settings.partition("[predict.image_check]")[0]
+    for name, keys in {"lenient": "", "lenient-12": "bit_depth = 12", "lenient-16": "bit_depth = 16"}.items():
+        variants[name] = f"[predict]\nscale = {1 / 255}\n{keys}\nlabels = {LABELS}\nverdict.ok = {LABELS}\n"
+    variants["strict"] = variants["lenient"] + "verdict.min_score = 2.0\n"
+    variants["dark-field"] = variants["lenient"] + "image_check.max_brightness = 30\n"
     for name, text in variants.items():
         (shutil.copytree(models / "surface-defects", models / name) / "model.toml").write_text(text)
     step = '[[steps]]\nname = "{0}"\nmodel = "{0}"\n'
-    (models / "both.toml").write_text(step.format("bits-12") + step.format("plain"))
+    (models / "both.toml").write_text(step.format("bits-12") + step.format("strict"))
+    (models / "corner.toml").write_text(step.format("lenient") + "regions = { corner = [0, 0, 16, 16] }\n")
     with Member(home, models=models) as member:
-        member.wait_for_models(["surface-defects", "both", *variants])
+        member.wait_for_models(["surface-defects", "both", "corner", *variants])
         yield member
 
 
@@ -69,16 +78,34 @@ def test_a_file_at_its_depth_gives_the_result_of_8_bits(member, bits, pixels):
         assert predict(member, f"bits-{bits}", file) == expected
 
 
-def test_a_model_without_the_setting_keeps_its_result_and_names_it(member):
+def test_a_model_without_the_setting_passes_no_file_of_fewer_bits(member):
     samples = deep(GOOD, 12)
-    dark = predict(member, "plain", saved(np.rint(samples / 257).astype("u1")))
     for file in [saved(samples), saved(samples, "TIFF", tiffinfo={MAX_SAMPLE_VALUE: 4095})]:
-        result = predict(member, "plain", file)
-        (warning,) = result.pop("warnings")
-        assert (result, "bit_depth" in warning) == (dark, True)
-        assert member.post("/v2/models/plain/predict?verdict", file).headers["x-lineside-warning"] == warning
+        assert "bit_depth" in rejection(member, "lenient", file)
         assert b"bit_depth" in member.post("/v2/models/surface-defects/predict", file).body
+        (warning,) = predict(member, "strict", file)["warnings"]
+        assert "bit_depth" in warning
+        assert member.post("/v2/models/strict/predict?verdict", file).headers["x-lineside-warning"] == warning
+        assert predict(member, "lenient-16", file)["verdict"] == "OK"
     assert "warnings" not in predict(member, "plain", with_chunk(saved(deep(GOOD, 16)), b"sBIT", b"\x0c"))
+
+
+@pytest.mark.parametrize(("level", "cause"), [(2, "too dark"), (253, "too bright")])
+def test_a_blank_frame_is_never_ok_and_a_part_on_such_a_ground_is(member, level, cause):
+    blank = np.clip(np.random.default_rng(1).normal(level, 3, (480, 640)), 0, 255).astype("u1")
+    part = blank.copy()
+    part[470, 600:612] = 255 - level
+    for kind in ("PNG", "JPEG", "BMP"):
+        for model in ("lenient", "corner"):
+            assert cause in rejection(member, model, saved(blank, kind))
+            assert predict(member, model, saved(part, kind))["verdict"] == "OK"
+    assert member.post("/v2/models/lenient/predict", saved(blank)).json()["code"] == "IMAGE_CHECK_FAILED"
+    assert cause in rejection(member, "lenient-12", saved(deep(blank, 12)))
+    assert cause in predict(member, "strict", saved(blank))["warnings"][0]
+
+
+def test_a_stated_limit_says_that_black_is_good(member):
+    assert predict(member, "dark-field", saved(np.zeros((64, 64), "u1")))["verdict"] == "OK"
 
 
 def test_a_dark_part_is_not_brightened(member):
@@ -102,15 +129,16 @@ def test_each_step_of_a_pipeline_reads_at_its_own_depth(member):
     for step in response["steps"]:
         best = predict(member, step["name"], file)["labels"][0]
         assert step["result"]["labels"][0] == pytest.approx(best)
-    assert response["warnings"] == predict(member, "plain", file)["warnings"]
+    assert response["warnings"] == predict(member, "strict", file)["warnings"]
 
 
 @pytest.mark.parametrize("kind", ["TIFF", "PNG", "MPO"])
-def test_a_second_frame_is_named(member, kind):
+def test_a_file_with_a_second_frame_is_never_ok(member, kind):
     file = saved(GOOD, kind, save_all=True, append_images=[Image.fromarray(BAD)])
-    result = predict(member, "plain", file)
+    assert "several pages or frames" in rejection(member, "plain", file)
+    result = predict(member, "strict", file)
     assert "several pages or frames" in result.pop("warnings")[0]
-    assert result == predict(member, "plain", saved(GOOD, kind))
+    assert result == predict(member, "strict", saved(GOOD, kind))
 
 
 def test_a_preview_is_no_second_frame(member):

@@ -84,6 +84,8 @@ pub mod subject {
     pub const EXECUTION: &str = "execution";
     /// A detector's settings do not say which score has which label.
     pub const LABELS: &str = "labels";
+    /// A model passes no part, or not every good one, until a setting is stated.
+    pub const VERDICT: &str = "verdict";
     /// Jobs wait for a model that no node serves.
     pub const WAITING_JOBS: &str = "waiting_jobs";
     /// A webhook keeps failing.
@@ -203,6 +205,7 @@ pub fn diagnose(
     found.extend(rows.iter().filter_map(|row| cordon(rows, row)));
     found.extend(all_models.iter().filter_map(models::crash));
     found.extend(all_models.iter().filter_map(models::ambiguous_labels));
+    found.extend(all_models.iter().flat_map(models::withheld_verdicts));
     found.extend(models::without_snapshot(rows));
     found.extend(models::mixed_execution(rows));
     found.extend(unshared(rows));

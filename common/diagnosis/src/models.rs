@@ -107,6 +107,16 @@ pub(super) fn ambiguous_labels(model: &ModelInfo) -> Option<ClusterDiagnostic> {
     Some(ClusterDiagnostic::warning(subject::LABELS, message).with_model(name))
 }
 
+/// Reports the settings that a model needs before it can pass a part.
+pub(super) fn withheld_verdicts(model: &ModelInfo) -> impl Iterator<Item = ClusterDiagnostic> {
+    let ModelInfo { name, version, engine, .. } = model;
+    let warnings = engine.iter().flat_map(|engine| &engine.warnings);
+    warnings.filter(|warning| warning.starts_with(lineside_wire::doubt::NO_OK)).map(move |warning| {
+        let message = format!("{name} version {version}: {warning}");
+        ClusterDiagnostic::warning(subject::VERDICT, message).with_model(name)
+    })
+}
+
 /// Reports versions that nodes run with different providers or precisions. Their scores differ slightly, so an
 /// inspected part near a threshold may pass on one node and fail on another.
 pub(super) fn mixed_execution(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {

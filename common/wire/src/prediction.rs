@@ -1,115 +1,209 @@
-//! Prediction metadata that nodes report to gateways, so that a route can assess a prediction and pick a fallback
-//! model.
+//! The prediction for an image: what a task produces, a pipeline combines and a station adjusts. Pure.
+//!
+//! A task writes its numbers as `f32`. Readers take them as `f64`, so that a score is the decimal number that a user sees
+//! and compares with a limit. Code that only passes a prediction on keeps its JSON, with a [summary](crate::summary).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeMap, ops::Not};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use crate::image_check::ImageLimits;
+use crate::doubt::Doubts;
 
-/// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); more may be added.
-pub mod task_kind {
-    #![expect(missing_docs, reason = "each value is its own description")]
-
-    pub const PIPELINE: &str = "pipeline";
-    pub const IMAGE_CLASSIFICATION: &str = "image classification";
-    pub const OBJECT_DETECTION: &str = "object detection";
-    pub const ANOMALY_DETECTION: &str = "anomaly detection";
-    pub const IMAGE_EMBEDDING: &str = "image embedding";
-    pub const TEXT_CLASSIFICATION: &str = "text classification";
-    pub const ENTITY_RECOGNITION: &str = "named entity recognition";
-    pub const RERANKING: &str = "reranking";
-    pub const TEXT_EMBEDDING: &str = "text embeddings";
-    pub const TABLE_CLASSIFICATION: &str = "tabular classification";
-    pub const TABLE_REGRESSION: &str = "tabular regression";
-}
-
-/// Parameters by which a prediction comes with scores that its document may omit. They never change the document.
-/// Released nodes, and models to which they do not apply, ignore them.
-pub mod score_report {
-    /// Boolean request parameter: makes an image or text classifier report [`CONFIDENCE`].
-    pub const WANTS_CONFIDENCE: &str = "report_confidence";
-    /// Numeric request parameter: the lowest score to include in [`SCORES`].
-    pub const SCORES_MIN: &str = "report_scores_min";
-    /// Numeric request parameter: the highest score to include in [`SCORES`].
-    pub const SCORES_MAX: &str = "report_scores_max";
-    /// Response parameter from 0 to 1: the probability of the least certain decision.
-    pub const CONFIDENCE: &str = "confidence";
-    /// String response parameter: the scores of boxes or entities, separated by commas, or [`INCOMPLETE`].
-    pub const SCORES: &str = "candidate_scores";
-    /// The value of [`SCORES`] where there are too many, or they cannot be read.
-    pub const INCOMPLETE: &str = "incomplete";
-}
-
-/// Describes the results of a task.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(default)]
-pub struct TaskOutput {
-    /// The number of distinct labels; 0 if the labels are unnamed.
-    pub labels: u32,
-    /// The [`fingerprint`] of the sorted set of labels; empty where they have no names.
-    pub labels_hash: String,
-    /// The labels for pass and fail; empty if the model gives no verdict.
-    pub verdicts: Vec<String>,
-    /// The kind of a classifier's scores: `exclusive`, `independent`, `raw` or `none`; empty if unknown.
-    pub scores: String,
-    /// The additional field of each box: `polygons`, `keypoints` or `rotated`; empty if there is none.
-    pub box_field: String,
-    /// The length of a text's embedding; 0 where it is unknown.
-    pub dimensions: u32,
-    /// The limits of the model's image check, if it has one. For a pipeline, those of the whole image.
+/// What a model found in an image. The fields that its task does not produce are `None`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, bound(deserialize = "N: Deserialize<'de> + Default"))]
+pub struct Prediction<N = f64> {
+    /// The classes, best first.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub image_check: Option<ImageLimits>,
-    /// Whether the model was taught without bad images. For a pipeline, whether any step that gives a verdict was.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub missed_defects_unknown: bool,
-    /// The image region that the model expects. Set for a taught model, and for a pipeline with fixed regions or with
-    /// such a model on its whole image.
+    pub labels: Option<Vec<Label<N>>>,
+    /// The detected objects, best first.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub framing: Option<crate::teaching::Framing>,
+    pub boxes: Option<Vec<Detection<N>>>,
+    /// The result of an anomaly detector.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub anomaly: Option<Anomaly<N>>,
+    /// The image's vector.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub embedding: Option<Vec<f32>>,
+    /// Whether a limit left out a box.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub truncated: bool,
+    /// The model's own word for its verdict.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<String>,
+    /// Where an anomaly is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heatmap: Option<Heatmap>,
+    /// What may speak against a pass.
+    #[serde(flatten)]
+    pub doubts: Doubts,
+    /// All other fields, such as the steps of a pipeline.
+    #[serde(flatten)]
+    pub other: Map<String, Value>,
+    /// The part of the image that a station gave to the model.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region: Option<[u32; 4]>,
 }
 
-impl TaskOutput {
-    /// Probabilities that add up to 1.
-    pub const EXCLUSIVE: &str = "exclusive";
-    /// A probability for each label on its own.
-    pub const INDEPENDENT: &str = "independent";
-    /// Logits, or other numbers that are not probabilities.
-    pub const RAW: &str = "raw";
-    /// Predictions have a label and no score.
-    pub const NO_SCORES: &str = "none";
+/// A class with its score.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Label<N = f64> {
+    /// `None` if the model has no names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// The position in the model's output.
+    pub index: usize,
+    /// Usually a probability.
+    pub score: N,
+}
 
-    /// A description with these labels, whatever their order.
+/// A detected object, or a pipeline's region or tile. Coordinates are pixels of the upright image.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(bound(deserialize = "N: Deserialize<'de> + Default"))]
+pub struct Detection<N = f64> {
+    /// `None` if the model has no names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// The position of the label in the model's output.
+    pub index: usize,
+    /// `None` for a region or a tile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub score: Option<N>,
+    /// Left, top, right and bottom.
+    #[serde(rename = "box")]
+    pub corners: [N; 4],
+    /// The outlines of its mask.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub polygons: Vec<Vec<[N; 2]>>,
+    /// Each has x, y and possibly a score.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keypoints: Vec<Vec<N>>,
+    /// The rotated box, of which `corners` is the hull.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotated: Option<Box<Rotated<N>>>,
+    /// In a pipeline, the step that found it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
+    /// In a pipeline, what later steps found on it, by their names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub results: Option<BTreeMap<String, Prediction<N>>>,
+}
+
+/// A box that is turned about its centre.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Rotated<N = f64> {
+    /// X and y.
+    pub center: [N; 2],
+    /// Width and height.
+    pub size: [N; 2],
+    /// In radians, clockwise in the image.
+    pub angle: N,
+    /// In the order of Ultralytics' `xyxyxyxy`.
+    pub corners: [[N; 2]; 4],
+}
+
+/// How far an image is from the good ones.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(bound(deserialize = "N: Deserialize<'de> + Default"))]
+pub struct Anomaly<N = f64> {
+    /// Higher is more anomalous.
+    pub score: N,
+    /// The request's threshold, or else the model's.
+    pub threshold: N,
+    /// Whether the score is above that threshold.
+    #[serde(default)]
+    pub anomalous: bool,
+    /// The checks of a taught model, worst first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<Check<N>>,
+    /// Those that fail the part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_checks: Vec<Check<N>>,
+}
+
+/// One check of a taught model.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Check<N = f64> {
+    /// Its name.
+    pub label: String,
+    /// Its anomaly score.
+    pub score: N,
+}
+
+/// An anomaly score for each pixel of the model's input.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Heatmap {
+    /// In pixels.
+    pub width: u32,
+    /// In pixels.
+    pub height: u32,
+    /// A gray PNG file, in Base64.
+    pub png: String,
+}
+
+impl<N: Serialize> Prediction<N> {
+    /// Returns its JSON.
     #[must_use]
-    pub fn with_labels<'a>(labels: impl IntoIterator<Item = &'a str>) -> Self {
-        let set: BTreeSet<&str> = labels.into_iter().collect();
-        let labels = u32::try_from(set.len()).unwrap_or(u32::MAX);
-        let labels_hash = if set.is_empty() { String::new() } else { fingerprint(set) };
-        Self { labels, labels_hash, ..Self::default() }
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain values are JSON")
     }
 }
 
-/// FNV-1a of texts, each followed by the byte 0xff, in 16 hexadecimal digits. It is equal in every release, and
-/// detects mistakes, not forgery.
-#[must_use]
-pub fn fingerprint<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
-    // UTF-8 never has 0xff, so different lists give different bytes.
-    let bytes = texts.into_iter().flat_map(|text| text.bytes().chain([0xff]));
-    let add = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    format!("{:016x}", bytes.fold(0xcbf2_9ce4_8422_2325, add))
+impl<N> Label<N> {
+    /// The class at `index` of a model with these names, which may be none.
+    pub fn new(names: &[String], index: usize, score: N) -> Self {
+        Self { label: names.get(index).cloned(), index, score }
+    }
+}
+
+impl Prediction {
+    /// Moves all its boxes from the pixels of a crop with this origin to those of the image.
+    pub fn shift(&mut self, origin: [u32; 2]) {
+        self.boxes.iter_mut().flatten().for_each(|detection| detection.shift(origin));
+    }
+}
+
+impl Detection {
+    /// Moves it from the pixels of a crop with this origin to those of the image.
+    pub fn shift(&mut self, origin: [u32; 2]) {
+        let shift = |point: &mut [f64]| {
+            for (value, offset) in point.iter_mut().zip(origin) {
+                // To two decimals, as detectors give them. Adding 0 turns -0 into 0.
+                *value = ((*value + f64::from(offset)) * 100.0).round() / 100.0 + 0.0;
+            }
+        };
+        self.corners.chunks_mut(2).for_each(shift);
+        self.polygons.iter_mut().flatten().for_each(|point| shift(point));
+        self.keypoints.iter_mut().for_each(|point| shift(point));
+        if let Some(rotated) = &mut self.rotated {
+            shift(&mut rotated.center);
+            rotated.corners.iter_mut().for_each(|point| shift(point));
+        }
+        self.results.iter_mut().flat_map(BTreeMap::values_mut).for_each(|result| result.shift(origin));
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn labels_are_hashed_as_a_set() {
-        let output = TaskOutput::with_labels(["ok", "dent", "ok"]);
-        assert_eq!((output.labels, &*output.labels_hash), (2, "2b9a5410852c3c08"));
-        assert_eq!(output, TaskOutput::with_labels(["dent", "ok"]));
-        assert_ne!(output, TaskOutput::with_labels(["den", "tok"]));
-        assert_eq!(TaskOutput::with_labels([]), TaskOutput::default());
+    fn shift_moves_every_coordinate_and_keeps_all_else() {
+        let at = |x: f64, y: f64| {
+            let points = json!([[x + 1.0, y + 2.0], [x + 3.0, y + 4.0], [x + 5.0, y], [x, y]]);
+            let inner = json!({"index": 1, "score": 0.6, "box": [x, y, x + 2.0, y + 2.0]});
+            json!({"verdict": "NOK", "embedding": [0.5, 0.25], "warnings": ["a note"], "steps": [{"name": "a"}], "boxes": [{
+                "index": 0, "score": 0.9, "box": [x + 1.25, y, x + 30.0, y + 40.0], "polygons": [points],
+                "keypoints": [[x, y, 0.7]], "step": "a", "results": {"box": {"boxes": [inner]}},
+                "rotated": {"center": [x + 9.0, y + 9.0], "size": [4.0, 2.0], "angle": 0.5, "corners": points},
+            }]})
+        };
+        let mut prediction: Prediction = serde_json::from_value(at(0.0, 0.0)).unwrap();
+        assert_eq!(Vec::from_iter(prediction.other.keys()), ["steps"]);
+        prediction.shift([100, 200]);
+        assert_eq!(serde_json::from_slice::<Value>(&prediction.to_json()).unwrap(), at(100.0, 200.0));
     }
 }

@@ -16,7 +16,7 @@ const STEP_DEPTH_MAX: usize = 4;
 
 /// A prediction as JSON, with its summary. It serialises as that JSON.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Prediction {
+pub struct PredictionJson {
     /// The JSON text.
     pub json: Bytes,
     /// The summary of the JSON.
@@ -34,6 +34,8 @@ pub struct Summary {
     pub labels: Vec<Label>,
     /// The anomaly score, or that of the first finding in the order of `labels`.
     pub decisive_score: Option<f64>,
+    /// The threshold of an anomaly score.
+    pub threshold: Option<f64>,
     /// Whether a limit left out a box or a crop.
     pub is_truncated: bool,
     /// Whether a route found the prediction unsure, and obtained no better one.
@@ -102,6 +104,7 @@ struct Item<'a> {
     #[serde(borrow)]
     label: Option<Text<'a>>,
     score: Option<f64>,
+    threshold: Option<f64>,
     /// The results of the pipeline steps that ran on this box's crop.
     results: Option<&'a RawValue>,
     /// The failed checks of a taught model's anomaly, one item each.
@@ -122,7 +125,7 @@ struct Finding<'a> {
     is_decisive: bool,
 }
 
-impl Prediction {
+impl PredictionJson {
     /// Reads the summary out of the JSON.
     ///
     /// # Errors
@@ -132,7 +135,7 @@ impl Prediction {
     }
 }
 
-impl Serialize for Prediction {
+impl Serialize for PredictionJson {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serde_json::from_slice::<&RawValue>(&self.json).map_err(S::Error::custom)?.serialize(serializer)
     }
@@ -245,6 +248,7 @@ impl<'a> PredictionView<'a> {
             score: self.score(),
             labels,
             decisive_score: anomaly.or_else(|| found.first()?.item.score),
+            threshold: self.anomaly.as_ref().and_then(|anomaly| anomaly.threshold),
             is_truncated: is_set(self.truncated),
             is_unsure: is_set(self.unsure),
             near_limit: self.near_limit(),
@@ -294,7 +298,7 @@ mod tests {
     use super::*;
 
     fn summary(prediction: &Value) -> Summary {
-        Prediction::parse(prediction.to_string().into()).unwrap().summary
+        PredictionJson::parse(prediction.to_string().into()).unwrap().summary
     }
 
     fn found(prediction: &Value) -> (Vec<String>, Option<f64>) {
@@ -348,7 +352,7 @@ mod tests {
             [Some("good"), Some("bad"), Some("OK"), Some("GOOD"), None].map(|word| words.meaning(word));
         assert_eq!(meanings, [Verdict::Ok, Verdict::Nok, Verdict::None, Verdict::None, Verdict::None]);
         for other in [r#"{"verdict": 1}"#, r#""good""#, "{"] {
-            assert!(Prediction::parse(other.into()).is_err(), "{other}");
+            assert!(PredictionJson::parse(other.into()).is_err(), "{other}");
         }
     }
 
@@ -367,7 +371,7 @@ mod tests {
         let json = r#"{"steps":[{"result":"#.repeat(10_000)
             + r#"{"boxes":[{"label":"deep"}]}"#
             + &"}]}".repeat(10_000);
-        assert_eq!(Prediction::parse(json.into()).unwrap().summary.labels, []);
+        assert_eq!(PredictionJson::parse(json.into()).unwrap().summary.labels, []);
     }
 
     fn parts(document: &str, is_unsure: bool) -> Vec<String> {

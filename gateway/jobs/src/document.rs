@@ -14,7 +14,7 @@ const OUTPUT_BYTES_MAX: usize = 8 << 20;
 /// A job.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Job")]
-pub(crate) struct Prediction {
+pub(crate) struct JobDocument {
     id: String,
     /// The model that it runs.
     model: String,
@@ -100,7 +100,7 @@ pub struct Predictions {
     /// The URL of the next page.
     pub(super) next: Option<String>,
     /// The jobs, without their results.
-    #[schemars(with = "Vec<Prediction>")]
+    #[schemars(with = "Vec<JobDocument>")]
     pub(super) results: Vec<Box<RawValue>>,
     /// The members that are offline, whose jobs are therefore not listed.
     pub(super) missing: Vec<String>,
@@ -125,7 +125,7 @@ pub(super) fn revision(job: &Job) -> String {
     format!("{}.{}", job.attempt, job.status.as_str())
 }
 
-impl Prediction {
+impl JobDocument {
     /// Builds a job's document, with its response if there is one.
     pub(crate) fn of(job: &Job, answer: Option<&Answer>) -> Self {
         let path = path(job);

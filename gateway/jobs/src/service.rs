@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::{
     batch::{batches, files},
-    document::{Prediction, Predictions, revision, status},
+    document::{JobDocument, Predictions, revision, status},
     errors::{gone, rejection},
     now,
     request::{JobFilter, JobRequest, Watch},
@@ -198,7 +198,7 @@ impl JobService {
                     jobs.store.list(Page { owner, behind: filter.cursor, only, count, batch: None }).await
                 }
             };
-            let row = |job: &Job| (Position::of(job), Prediction::of(job, None).json());
+            let row = |job: &Job| (Position::of(job), JobDocument::of(job, None).json());
             found.extend(own.map_err(rejection)?.iter().map(row));
         }
         found.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
@@ -242,7 +242,7 @@ pub(super) fn document(
     job: &Job,
     answer: Option<&lineside_jobs::Answer>,
 ) -> Result<HttpResponse, Rejection> {
-    let document = Prediction::of(job, answer).json().get().to_owned();
+    let document = JobDocument::of(job, answer).json().get().to_owned();
     let reservation = service.shared().bodies.reserve(document.len())?;
     let response = HttpResponse::text(StatusCode::OK, "application/json", document).holding(reservation);
     Ok(HttpResponse { compress: true, ..response })

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::{
     JobService,
-    document::{self, Prediction},
+    document::{self, JobDocument},
     errors::rejection,
     job_input::{CREATE_FIELDS, Create, part_in, uploaded_image},
     now,
@@ -110,7 +110,7 @@ impl AsyncRequest {
 
 /// Returns the 202 response for a job that was accepted, or has not finished yet.
 pub(super) fn accepted_response(job: &Job) -> HttpResponse {
-    let document = Prediction::of(job, None).json();
+    let document = JobDocument::of(job, None).json();
     let response = HttpResponse::text(StatusCode::ACCEPTED, "application/json", document.get().to_owned());
     HttpResponse {
         headers: vec![PREFERENCE_APPLIED, location(job), (header::RETRY_AFTER, POLL_AFTER)],
@@ -237,7 +237,7 @@ pub(super) async fn submit(
         // Replicate's client treats any status but `starting` in this response as final.
         job.status = Status::Waiting;
     }
-    let document = Prediction::of(&job, answer.as_ref()).json();
+    let document = JobDocument::of(&job, answer.as_ref()).json();
     let response = HttpResponse::text(StatusCode::CREATED, "application/json", document.get().to_owned());
     let ignored = ignored.header().map(|names| (IgnoredFields::HEADER, names));
     Ok(HttpResponse {

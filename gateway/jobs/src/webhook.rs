@@ -24,7 +24,7 @@ use self::{
     failures::Failure,
     queue::{Address, Entry, Queue, server_of},
 };
-use crate::{document::Prediction, now, state::Jobs};
+use crate::{document::JobDocument, now, state::Jobs};
 
 /// The timeout for a receiver's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -319,7 +319,7 @@ async fn body(jobs: &Jobs, notice: &Notice) -> Result<String, StoreError> {
     };
     let kind = if *is_end { "prediction.completed" } else { "prediction.started" };
     let at = time::text(event_time(job, *is_end));
-    let document = Prediction::of(job, answer.as_ref()).json();
+    let document = JobDocument::of(job, answer.as_ref()).json();
     Ok(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{at}\",{}", &document.get()[1..]))
 }
 

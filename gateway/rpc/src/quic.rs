@@ -26,7 +26,7 @@ use lineside_jobs::Owner;
 use lineside_mesh::{Incoming, NotSent, Responder, Served, Service};
 use lineside_wire::{
     Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, ModelVersion, PayloadBuilder,
-    decode_part, method, summary::Prediction,
+    decode_part, method, summary::PredictionJson,
 };
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -103,7 +103,7 @@ impl GatewayRpc {
         image: Bytes,
         parameters: lineside_wire::Parameters,
         deadline: Instant,
-    ) -> Result<(ModelVersion, Prediction), Fault> {
+    ) -> Result<(ModelVersion, PredictionJson), Fault> {
         let (shard, now) = (&self.shard, Instant::now());
         let (is_line, name) = (station.is_some(), station.unwrap_or("heatmap"));
         let id = format!("{name}/{}", new_request_id().to_str().unwrap_or_default());

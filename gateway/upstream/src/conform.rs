@@ -12,7 +12,7 @@ use lineside_wire::{
     bytes_elements, split_tensors, task_kind,
 };
 
-use crate::prediction::{Content, Prediction, each_item, lists_tasks, task_info};
+use crate::prediction::{AnyPrediction, Content, each_item, lists_tasks, task_info};
 
 /// Most characters that an error quotes of a text from a target's description.
 const QUOTE_CHARS_MAX: usize = 64;
@@ -143,7 +143,7 @@ fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), Stri
         let prediction = serde_json::from_slice::<PipelinePrediction>(document).map_err(|_| malformed())?;
         return if is_verdict(prediction.verdict.as_deref()) { Ok(()) } else { Err(lacks_verdict(words)) };
     }
-    let prediction = Prediction::read(document).ok_or_else(malformed)?;
+    let prediction = AnyPrediction::read(document).ok_or_else(malformed)?;
     let is_list = prediction.rows.is_none() && prediction.results.is_some();
     // A list of texts has no verdict of its own, whereas a table has.
     let mut has_verdicts = is_list || is_verdict(prediction.verdict.as_deref());
@@ -178,7 +178,7 @@ fn lacks_verdict(words: &[String]) -> String {
 }
 
 /// The kind of task that gives this part of a prediction; `None` if it is malformed.
-fn kind_of(content: &Content<'_>, whole: &Prediction<'_>) -> Option<&'static str> {
+fn kind_of(content: &Content<'_>, whole: &AnyPrediction<'_>) -> Option<&'static str> {
     Some(match (content, whole.rows.is_some(), whole.results.is_some()) {
         (Content::Labels(list), false, is_list) => {
             each_item(list, drop)?;

@@ -36,7 +36,7 @@ pub(crate) async fn predict(
     let call = request(params, payload, forwarding.model).map_err(|problem| upstream.unsupported(problem))?;
     let mut exchange = upstream.send(call, forwarding).await?;
     let body = exchange.body(forwarding).await?;
-    let Prediction { version, is_unsure, tensor } =
+    let PredictResponse { version, is_unsure, tensor } =
         prediction(&body).map_err(|error| malformed(&mut exchange, &error.to_string()))?;
     let output = TensorHeader {
         name: Task::PREDICTION.to_owned(),
@@ -148,14 +148,14 @@ fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Resul
 }
 
 /// A response of `/predict`, as the node sent it to its gateway.
-pub(crate) struct Prediction {
+pub(crate) struct PredictResponse {
     version: Option<ModelVersion>,
     is_unsure: bool,
     /// One element of BYTES. The fields keep their order, and their values their spelling.
     tensor: Vec<u8>,
 }
 
-pub(crate) fn prediction(body: &[u8]) -> serde_json::Result<Prediction> {
+pub(crate) fn prediction(body: &[u8]) -> serde_json::Result<PredictResponse> {
     let mut json = serde_json::Deserializer::from_slice(body);
     let prediction = json.deserialize_map(PredictionVisitor { capacity: LENGTH_BYTES + body.len() })?;
     json.end().map(|()| prediction)
@@ -166,13 +166,13 @@ struct PredictionVisitor {
 }
 
 impl<'de> Visitor<'de> for PredictionVisitor {
-    type Value = Prediction;
+    type Value = PredictResponse;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a prediction")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Prediction, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<PredictResponse, A::Error> {
         let (mut tensor, mut version) = (Vec::with_capacity(self.capacity), None);
         let mut is_unsure = false;
         tensor.extend_from_slice(b"\0\0\0\0{");
@@ -193,7 +193,7 @@ impl<'de> Visitor<'de> for PredictionVisitor {
         let length = u32::try_from(tensor.len() - LENGTH_BYTES).map_err(A::Error::custom)?;
         tensor[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         // Any other server's JSON object would otherwise pass as a prediction.
-        Ok(Prediction {
+        Ok(PredictResponse {
             version: version.ok_or_else(|| A::Error::missing_field("model_version"))?,
             is_unsure,
             tensor,

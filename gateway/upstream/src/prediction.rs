@@ -25,7 +25,7 @@ pub(crate) fn lists_tasks(model: &ModelInfo) -> bool {
 
 /// A prediction, or one of its rows or texts.
 #[derive(Deserialize)]
-pub(crate) struct Prediction<'a> {
+pub(crate) struct AnyPrediction<'a> {
     pub(crate) verdict: Option<String>,
     #[serde(borrow)]
     pub(crate) rows: Option<&'a RawValue>,
@@ -86,7 +86,7 @@ impl TryFrom<f32> for Score {
     }
 }
 
-impl<'a> Prediction<'a> {
+impl<'a> AnyPrediction<'a> {
     pub(crate) fn read(document: &'a [u8]) -> Option<Self> {
         // Serde would read an array as the fields in their order.
         serde_json::from_slice(document).ok().filter(|_| document.trim_ascii_start().starts_with(b"{"))

@@ -12,7 +12,7 @@ use lineside_wire::{ModelInfo, Parameter, Parameters, Task, TaskInfo, TaskOutput
 pub use self::decision::decision;
 use crate::{
     config::UnsureConfig,
-    prediction::{Content, Prediction, each_item, lists_tasks, task_info},
+    prediction::{AnyPrediction, Content, each_item, lists_tasks, task_info},
 };
 
 /// The largest score that counts as a probability: quantised outputs overshoot 1.
@@ -159,7 +159,7 @@ impl Limits {
     /// Whether what a document lists is unsure; `None` if it cannot be read.
     fn judge(self, document: &[u8]) -> Option<bool> {
         let mut is_unsure = false;
-        Prediction::read(document)?.each_part(|content, _| {
+        AnyPrediction::read(document)?.each_part(|content, _| {
             match content {
                 Content::Labels(list) => {
                     let mut best = f32::NEG_INFINITY;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use lineside_diagnosis::subject;
 use lineside_gateway::{
     Shared,
-    observe::{Prediction, PredictionObserver},
+    observe::{Observation, PredictionObserver},
 };
 use lineside_member_config::Config;
 use lineside_records_quality::{Part, Quality, Warning};
@@ -27,7 +27,7 @@ pub(crate) fn observe_requests(shared: &Shared, config: &Config) {
 struct RequestObserver(Quality);
 
 impl PredictionObserver for RequestObserver {
-    fn observe(&self, prediction: &Prediction<'_>) {
+    fn observe(&self, prediction: &Observation<'_>) {
         let part = Part {
             version: prediction.version,
             verdict: prediction.verdict,

@@ -1,5 +1,6 @@
 //! Checks a pipeline against its models, and records what each step gives.
 
+mod crops;
 mod results;
 mod tensors;
 
@@ -11,7 +12,7 @@ use lineside_wire::{
     image_check::ImageLimits, task_kind, teaching::Framing,
 };
 
-pub(crate) use self::results::{Kind, Results};
+pub(crate) use self::results::{ANOMALY_LABELS, Kind, Results};
 use crate::{
     ModelFacts, PipelineError,
     definition::{Count, Pipeline, Rule, Source, TensorRef, Test},
@@ -71,6 +72,14 @@ impl Pipeline {
             signature = Signature { inputs: vec![spec(Task::IMAGE)], outputs: vec![spec(Task::PREDICTION)] };
         }
         let plan = Plan { pipeline: self.clone(), steps, signature: Arc::new(signature) };
+        let conditions = self.steps.iter().filter_map(|step| Some(&step.when.as_ref()?.rule));
+        let has_no_effect = |rule: &&Rule| !(0..self.steps.len()).any(|at| plan.is_allowance(rule, at));
+        let mut suspects = self.verdict.rules.iter().filter(has_no_effect).chain(conditions);
+        if let Some(rule) = suspects.find(|rule| rule.always_holds()) {
+            let message = "this rule would always hold: min_count = 0 alone only says, in [verdict], that a step whose \
+                           boxes are cropped may find none";
+            return Err(PipelineError::new(rule.line, message));
+        }
         match self.verdict.line {
             Some(line) if !plan.has_verdict() => Err(PipelineError::new(
                 line,
@@ -127,7 +136,8 @@ impl Plan {
     }
 
     pub(crate) fn has_verdict(&self) -> bool {
-        !self.pipeline.verdict.rules.is_empty() || self.steps.iter().any(|step| step.has_verdict)
+        !self.pipeline.verdict.rules.iter().all(Rule::always_holds)
+            || self.steps.iter().any(|step| step.has_verdict)
     }
 }
 

@@ -140,6 +140,10 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
+    pub(crate) const fn always_holds(&self) -> bool {
+        matches!(self.test, Test::Count { expected: Count::Range(0, usize::MAX), .. })
+    }
+
     /// The steps that it reads.
     pub(crate) fn steps(&self) -> impl Iterator<Item = usize> {
         let per = if let Test::Count { per, .. } = self.test { per } else { None };
@@ -149,8 +153,17 @@ impl Rule {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Test {
-    Count { selector: Selector, expected: Count, per: Option<usize> },
-    Output { name: String, range: [f64; 2] },
+    Count {
+        selector: Selector,
+        expected: Count,
+        /// Whether the lower end is written, and not the default of 0.
+        states_minimum: bool,
+        per: Option<usize>,
+    },
+    Output {
+        name: String,
+        range: [f64; 2],
+    },
 }
 
 #[derive(Clone, Copy, Debug)]

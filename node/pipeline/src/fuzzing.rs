@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use lineside_node_repository::Signature;
 use lineside_wire::{
-    Datatype, EffectiveSetting, InferParams, ModelVersion, TaskInfo, TaskOutput, Tensor, TensorSpec,
-    bytes_tensor, task_kind,
+    Datatype, EffectiveSetting, FaultCode, InferParams, ModelVersion, TaskInfo, TaskOutput, Tensor,
+    TensorSpec, bytes_tensor, task_kind,
 };
 
 use crate::{CROPS_MAX, ModelFacts, Pipeline, PipelineError, Plan, Run, Work};
@@ -58,7 +58,8 @@ fn run(plan: &Arc<Plan>, predictions: &str) -> Option<()> {
             run.complete(call.model, outputs, Duration::ZERO).ok()?;
         }
     }
-    let outputs = run.finish().expect("the run is finished");
+    // A pass that is in doubt is an error.
+    let outputs = run.finish().inspect_err(|fault| assert_ne!(fault.code, FaultCode::Internal)).ok()?;
     if plan.takes_image() {
         let response: serde_json::Value = serde_json::from_slice(&outputs[0].bytes[4..]).ok()?;
         assert!(response["truncated"] != true || response["verdict"] != plan.pipeline.verdict.pass.as_str());

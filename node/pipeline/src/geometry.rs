@@ -1,6 +1,6 @@
 //! Crops, tiles, and the merging of boxes across tiles. Boxes are left, top, right, bottom.
 
-use crate::prediction::Detection;
+use lineside_wire::prediction::Detection;
 
 /// The key `tiles` of a step.
 #[derive(Clone, Copy, Debug)]

@@ -18,7 +18,6 @@ pub mod fuzzing;
 mod geometry;
 mod graph;
 mod parse;
-mod prediction;
 mod response;
 mod rules;
 mod run;

@@ -3,14 +3,15 @@
 use std::{collections::BTreeSet, mem::take};
 
 use lineside_wire::{
-    Datatype, Executed, Fault, FaultCode, ModelName, ModelVersion, Tensor, image_check::ImageReport,
+    Datatype, Executed, Fault, FaultCode, ModelName, ModelVersion, Tensor,
+    doubt::{Doubt, Doubts, Warning},
+    prediction::{Detection, Prediction},
 };
 use serde::Serialize;
 
 use crate::{
     bind::Plan,
     definition::Source,
-    prediction::{Detection, Prediction},
     run::{Node, Outcome, Run, State},
     tensors::{Element, elements},
 };
@@ -34,10 +35,8 @@ struct Response<'a> {
     boxes: Vec<Detection>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     truncated: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    image_check: Option<ImageReport>,
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    warnings: BTreeSet<String>,
+    #[serde(flatten)]
+    doubts: Doubts,
     steps: Vec<StepReport<'a>>,
 }
 
@@ -83,19 +82,11 @@ impl Run {
     /// The response of a finished run, which gives up its boxes for it.
     pub(crate) fn response(&mut self) -> Result<Vec<u8>, Fault> {
         let reasons = self.reasons();
-        let warnings = BTreeSet::from_iter(self.outcomes.iter().flat_map(|outcome| outcome.warnings.clone()));
-        let steps = self.outcomes.iter().zip(&self.plan.pipeline.steps);
-        let checks = steps.filter_map(|(outcome, step)| Some((outcome.image_check?, &step.name)));
-        // Of equal ones the first, which is that of the whole image if any is.
-        let image_check = checks.min_by_key(|(report, _)| std::cmp::Reverse(report.state));
-        if let Some((report, step)) = image_check.filter(|_| self.plan.has_verdict() && reasons.is_empty())
-            && let Some(failure) = report.failure()
-        {
-            let parts = Vec::from_iter([format!("{failure} (step {step:?})")].into_iter().chain(warnings));
-            let fault = Fault::new(FaultCode::InvalidParams, parts.join("; "));
-            return Err(Fault { executed: Executed::Yes, ..fault });
-        }
-        let image_check = image_check.map(|(report, _)| report);
+        let (doubts, checked_step) = self.doubts();
+        doubts.confirm(self.plan.has_verdict() && reasons.is_empty()).map_err(|message| {
+            let step = checked_step.map(|step| format!(" (step {step:?})")).unwrap_or_default();
+            Fault { executed: Executed::Yes, ..Fault::new(FaultCode::InvalidParams, message + &step) }
+        })?;
         let boxes = self.listing.tree(take(&mut self.nodes), self.outcomes.len());
         for prediction in self.outcomes.iter_mut().filter_map(|outcome| outcome.result.as_mut()) {
             self.listing.shorten_labels(prediction);
@@ -107,8 +98,7 @@ impl Run {
             reasons,
             boxes,
             truncated: self.outcomes.iter().any(|outcome| !outcome.omissions.is_empty()),
-            image_check,
-            warnings,
+            doubts,
             steps: self
                 .outcomes
                 .iter()
@@ -117,6 +107,28 @@ impl Run {
                 .collect(),
         };
         Ok(serde_json::to_vec(&response).expect("plain values are JSON"))
+    }
+
+    /// The doubts of all steps, and the step whose image check has failed.
+    fn doubts(&self) -> (Doubts, Option<&str>) {
+        let steps = self.outcomes.iter().zip(&self.plan.pipeline.steps);
+        let all =
+            Vec::from_iter(steps.filter_map(|(outcome, step)| Some((outcome.doubts.as_ref()?, &*step.name))));
+        let mut warnings = BTreeSet::from_iter(all.iter().flat_map(|(doubts, _)| &doubts.warnings));
+        // One model that knows how good images look, by teaching or by its limits, judges the frame for all.
+        warnings.retain(|warning| {
+            !matches!(warning, Warning::Doubt(Doubt::Black | Doubt::White))
+                || (self.plan.has_verdict()
+                    && all.iter().all(|(doubts, _)| doubts.warnings.contains(warning)))
+        });
+        let checks = all.iter().filter_map(|(doubts, step)| Some((doubts.image_check?, *step)));
+        // Of equal ones the first, which is that of the whole image if any is.
+        let worst = checks.min_by_key(|(report, _)| std::cmp::Reverse(report.state));
+        let doubts = Doubts {
+            image_check: worst.map(|(report, _)| report),
+            warnings: warnings.into_iter().cloned().collect(),
+        };
+        (doubts, worst.filter(|(report, _)| report.failure().is_some()).map(|(_, step)| step))
     }
 }
 
@@ -151,12 +163,14 @@ impl Listing {
         let mut roots: Vec<Vec<Detection>> = (0..steps).map(|_| Vec::new()).collect();
         // A box comes after its parent, so it is complete when it is the last.
         while let Some(Node { step, parent, mut detection }) = nodes.pop() {
-            for prediction in detection.results.values_mut() {
+            for prediction in detection.results.iter_mut().flat_map(|results| results.values_mut()) {
                 self.shorten_labels(prediction);
                 prediction.truncated |=
                     prediction.boxes.as_mut().is_some_and(|boxes| self.finish_boxes(boxes));
             }
-            let result = parent.and_then(|parent| nodes[parent].detection.results.get_mut(&detection.step));
+            let result = parent.and_then(|parent| {
+                nodes[parent].detection.results.as_mut()?.get_mut(detection.step.as_ref()?)
+            });
             result.map_or(&mut roots[step], |result| result.boxes.get_or_insert_default()).push(detection);
         }
         for boxes in &mut roots {

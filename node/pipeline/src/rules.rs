@@ -2,11 +2,12 @@
 
 use std::{collections::HashMap, iter::successors};
 
+use lineside_wire::prediction::Label;
+
 use crate::{
     NAMES_LISTED_MAX,
     bind::{Kind, Results},
     definition::{Count, Rule, Selector, Test},
-    prediction::Label,
     run::{Item, Run},
     tensors::elements,
 };
@@ -112,10 +113,10 @@ impl Run {
     pub(crate) fn evaluate(&self, rule: &Rule) -> (Truth, String) {
         let outcome = &self.outcomes[rule.step];
         match &rule.test {
-            Test::Count { selector, expected, per: Some(per) } => {
+            Test::Count { selector, expected, per: Some(per), .. } => {
                 self.count_per(rule.step, *per, selector, *expected)
             }
-            Test::Count { selector, expected, per: None } => {
+            Test::Count { selector, expected, per: None, .. } => {
                 let results = &self.plan.steps[rule.step].results;
                 let mut tally = Tally::default();
                 outcome

@@ -4,20 +4,15 @@ mod complete;
 mod request;
 mod start;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lineside_wire::{
-    Datatype, Fault, FaultCode, InferParams, Task, Tensor, bytes_tensor, image_check::ImageReport,
+    Datatype, Fault, FaultCode, InferParams, Task, Tensor, bytes_tensor,
+    doubt::Doubts,
+    prediction::{Detection, Label, Prediction},
 };
 
-use crate::{
-    Call,
-    bind::Plan,
-    definition::Condition,
-    prediction::{Detection, Label, Prediction},
-    response::Listing,
-    rules::Truth,
-};
+use crate::{Call, bind::Plan, definition::Condition, response::Listing, rules::Truth};
 
 /// One request to a pipeline. After a fault it is of no further use.
 #[derive(Debug)]
@@ -65,10 +60,8 @@ pub(crate) struct Outcome {
     pub(crate) failed: usize,
     /// The prediction for the whole image, without boxes.
     pub(crate) result: Option<Prediction>,
-    /// The worst of its model's image checks.
-    pub(crate) image_check: Option<ImageReport>,
-    /// Its model's warnings about the image.
-    pub(crate) warnings: Vec<String>,
+    /// The worst of its model's image checks, and that model's warnings about the image. `None` unless it ran on the image.
+    pub(crate) doubts: Option<Doubts>,
     pub(crate) tensors: Vec<Tensor>,
     pub(crate) took: Duration,
 }
@@ -185,7 +178,7 @@ impl Run {
     /// The outputs that the request wants.
     ///
     /// # Errors
-    /// The run is not finished, or it would pass an image that has failed a step's image check.
+    /// The run is not finished, or it would pass an image that is in doubt.
     pub fn finish(mut self) -> Result<Vec<Tensor>, Fault> {
         let unfinished = || Fault::new(FaultCode::Internal, "the pipeline ended before its last step");
         if !self.is_finished() {
@@ -229,7 +222,8 @@ impl Run {
     }
 
     fn add_node(&mut self, step: usize, parent: Option<usize>, mut detection: Detection) -> usize {
-        detection.step.clone_from(&self.plan.pipeline.steps[step].name);
+        (detection.step, detection.results) =
+            (Some(self.plan.pipeline.steps[step].name.clone()), Some(BTreeMap::new()));
         self.nodes.push(Node { step, parent, detection });
         self.nodes.len() - 1
     }
@@ -254,4 +248,9 @@ impl Outcome {
         item.is_sure &= matches == Truth::True;
         self.items.extend((matches != Truth::False).then_some(item));
     }
+}
+
+/// The label of a box, as rules see it. A region or a tile is certain.
+fn label(detection: &Detection) -> Label {
+    Label { label: detection.label.clone(), index: detection.index, score: detection.score.unwrap_or(1.0) }
 }

@@ -1,8 +1,10 @@
 //! The verdict over all steps. It passes only where there is no reason against it.
 
+use std::iter::successors;
+
 use crate::{
     bind::BoundStep,
-    definition::Selector,
+    definition::{Selector, Source},
     rules::{Truth, matches},
     run::{Item, Run, State},
 };
@@ -34,17 +36,38 @@ impl Run {
                     if *has_verdict && unsure > 0 {
                         add(&format!("{unsure} of {} results are below min_score", outcome.targets.len()));
                     }
-                    let evaluated = rules().map(|rule| self.evaluate(rule));
+                    let evaluated =
+                        rules().filter(|rule| !rule.always_holds()).map(|rule| self.evaluate(rule));
                     evaluated.filter(|(truth, _)| *truth != Truth::True).for_each(|(_, found)| add(&found));
                 }
                 State::Skipped { is_optional: true } => {}
                 State::Skipped { is_optional: false } | State::Waiting | State::Running => {
-                    if self.plan.steps[at].has_verdict || rules().next().is_some() {
+                    if self.plan.steps[at].has_verdict || rules().any(|rule| !rule.always_holds()) {
                         add("it was skipped, but the verdict needs it");
                     }
                 }
             }
         }
+        // A count that has failed says it better.
+        if reasons.is_empty() && self.plan.has_verdict() {
+            reasons.extend(pipeline.order.iter().filter_map(|at| self.missing_crops(*at)));
+        }
         reasons
+    }
+
+    /// The reason, if a step had nothing to crop and no rule allows that.
+    fn missing_crops(&self, at: usize) -> Option<String> {
+        let steps = &self.plan.pipeline.steps;
+        let has_none = |at: usize| {
+            let outcome = &self.outcomes[at];
+            matches!(steps[at].source, Source::Crop(_))
+                && outcome.state == State::Done
+                && outcome.targets.is_empty()
+        };
+        // The first step without crops answers for those behind it.
+        let is_first =
+            has_none(at) && !successors(steps[at].parent(), |step| steps[*step].parent()).any(has_none);
+        let reason = self.plan.no_crops(at).filter(|_| is_first && !self.plan.allows_none(at))?;
+        Some(format!("step {:?}: it {reason}", steps[at].name))
     }
 }

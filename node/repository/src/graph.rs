@@ -2,6 +2,7 @@
 //!
 //! Values are identified by the hash of their name.
 
+pub(crate) mod activation;
 pub(crate) mod labels;
 mod order;
 pub(crate) mod outputs;

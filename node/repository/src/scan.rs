@@ -31,7 +31,10 @@ use self::{
 };
 #[expect(deprecated, reason = "released programs import it from here")]
 pub use crate::compat::scan;
-pub use crate::graph::outputs::{Classes, OutputFacts};
+pub use crate::graph::{
+    activation::FinalActivation,
+    outputs::{Classes, OutputFacts},
+};
 use crate::{
     ModelFormat,
     digest::Sha256,

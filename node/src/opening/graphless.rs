@@ -69,6 +69,7 @@ impl ModelOpener {
                 "step {step:?} does not use the [cache] of {model}: only the pipeline's own [cache] applies to it"
             ));
         }
+        ready.info.warnings.extend(bound.stable.plan.warnings());
         ready.info.tasks = bound.stable.plan.task_info().into_iter().collect();
         // A cached response would keep requests from a new version, and could outlive one that is rolled back.
         ready.cache = ready.cache.filter(|_| bound.canaries.is_empty());

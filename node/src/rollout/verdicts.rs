@@ -1,22 +1,12 @@
 //! Reads the verdicts out of a version's outputs. Pure.
 
-use lineside_wire::{EngineInfo, Task, Tensor, bytes_elements};
-use serde::Deserialize;
+use lineside_wire::{EngineInfo, Task, Tensor, bytes_elements, summary::PredictionView};
 
 use crate::rollout::nok_share::VerdictCounts;
 
 /// A version's pass and fail labels, for each task that has them.
 #[derive(Debug, Default)]
 pub(crate) struct VerdictLabels(Vec<[String; 2]>);
-
-/// The relevant fields of a prediction, or of one of its rows.
-#[derive(Deserialize)]
-struct Prediction {
-    verdict: Option<String>,
-    /// The rows of a table, or the texts of a batch.
-    #[serde(default, alias = "results")]
-    rows: Vec<Self>,
-}
 
 impl VerdictLabels {
     pub(crate) fn of(info: &EngineInfo) -> Self {
@@ -34,13 +24,14 @@ impl VerdictLabels {
         let documents = tensors
             .flat_map(|tensor| bytes_elements(&tensor.bytes, tensor.shape.elements()).unwrap_or_default());
         let mut counts = VerdictCounts::default();
-        for prediction in documents.filter_map(|json| serde_json::from_slice::<Prediction>(json).ok()) {
-            let rows = if prediction.verdict.is_some() { vec![prediction] } else { prediction.rows };
-            for word in rows.iter().filter_map(|row| row.verdict.as_ref()) {
-                if let Some([_, fail]) = self.0.iter().find(|words| words.contains(word)) {
+        for json in documents {
+            let Ok(prediction) = PredictionView::parse(json) else { continue };
+            prediction.each_part(json, &mut |part, _| {
+                let Some(word) = part.word() else { return };
+                if let Some([_, fail]) = self.0.iter().find(|words| words.iter().any(|known| known == word)) {
                     counts += VerdictCounts { all: 1, nok: (word == fail).into() };
                 }
-            }
+            });
         }
         counts
     }

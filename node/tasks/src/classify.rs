@@ -96,11 +96,12 @@ impl TaskKind for Classify {
             model.classes(output),
             "classify.labels",
         )?;
+        let activation = model.activation(output);
         let model = TextModel::new(&self.text(), model, output)?;
         let head = if self.entities == Some(true) {
             Head::Entities(EntityHead::new(self, &model.tokenizer)?)
         } else {
-            Head::Labels(LabelHead::new(self, &labels)?)
+            Head::Labels(LabelHead::new(self, &labels, activation)?)
         };
         Ok(Arc::new(Classifier { model, labels, head }))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lineside_node_repository::{
     Signature,
-    scan::{Classes, GraphAnalysis, OutputFacts, ScannedModel},
+    scan::{Classes, FinalActivation, GraphAnalysis, OutputFacts, ScannedModel},
     settings::{DeclaredTensors, Folder, SettingError, nearest},
 };
 use lineside_wire::TensorSpec;
@@ -31,6 +31,11 @@ impl ModelContext<'_> {
     /// The classes that the graph names for an output.
     pub(super) fn classes(&self, output: usize) -> Option<&Classes> {
         self.facts(output)?.classes.as_deref()
+    }
+
+    /// The activation that the graph ends with at an output.
+    pub(super) fn activation(&self, output: usize) -> Option<FinalActivation> {
+        self.facts(output)?.activation
     }
 
     pub(super) fn repeats_input(&self, output: usize) -> bool {

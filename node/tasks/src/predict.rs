@@ -8,9 +8,12 @@
 //! The decoders are `classification`, `detection`, `anomaly` and `embedding`. `regions` takes the same path for each crop
 //! of an image that a pipeline has decoded. `image_check` compares what `measure` finds in the raster with the limits.
 //!
+//! **Invariant:** a pass in doubt is an error. `blank` and `depth` raise doubts about the whole frame, never about a crop.
+//!
 //! **Invariant:** a verdict depends on the model's settings alone. A request's parameters change only what is listed.
 
 mod anomaly;
+mod blank;
 mod bmp;
 mod boxes;
 mod classification;
@@ -33,7 +36,6 @@ mod pixels;
 mod raster;
 mod regions;
 mod resample;
-mod response;
 mod rotated;
 mod rows;
 pub(crate) mod settings;
@@ -52,7 +54,10 @@ use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
     Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
-    bytes_tensor, task_kind,
+    bytes_tensor,
+    doubt::{Doubt, Doubts, Warning},
+    prediction::Prediction,
+    task_kind,
 };
 
 use self::{
@@ -88,6 +93,9 @@ struct Predictor {
     taught: Taught,
     /// Empty where the model has no names for them.
     labels: Vec<String>,
+    /// The verdict for a good part, if it gives one.
+    pass: Option<String>,
+    has_guessed_layout: bool,
     warnings: Vec<String>,
 }
 
@@ -315,7 +323,12 @@ impl Predictor {
             let spec = &model.signature.outputs[output];
             let decoder = match settings.embedding {
                 Some(embedding) => Decoder::Embedding(embedding),
-                None => Decoder::Classification(Classifier::new(settings, spec, &labels)?),
+                None => Decoder::Classification(Classifier::new(
+                    settings,
+                    spec,
+                    model.activation(output),
+                    &labels,
+                )?),
             };
             (decoder, vec![output])
         };
@@ -337,6 +350,8 @@ impl Predictor {
             image_check: ImageCheck::new(settings)?,
             taught: Taught::read(model),
             labels,
+            pass: settings.verdict.as_ref().map(|verdict| verdict.pass.clone()),
+            has_guessed_layout: settings.warnings.contains(&Doubt::GuessedLayout.message()),
             warnings,
         })
     }
@@ -348,31 +363,41 @@ impl Predictor {
         turn: &mut TaskContext<'_>,
     ) -> Result<Vec<Tensor>, TaskError> {
         let threads = turn.threads();
-        let ((inputs, placement), checked, warnings) = turn.prepare_within_budget(|| {
+        let ((inputs, placement), doubts) = turn.prepare_within_budget(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-            let decoded = DecodedImage::decode(element.slice_ref(files[0]))
-                .and_then(|decoded| decoded.at_depth(self.bit_depth))
-                .map_err(TaskError::Sent)?;
+            let file = DecodedImage::decode(element.slice_ref(files[0])).map_err(TaskError::Sent)?;
+            let (decoded, warnings) = self.frame(&file, self.pass.is_some())?;
             let [width, height] = decoded.size();
             let image = decoded.crop([0, 0, width, height], self.input.is_gray());
-            let checked = self.image_check.as_ref().map(|check| check.check(&image));
-            self.input.tensors(&image, threads).map(|tensors| (tensors, checked, decoded.warnings()))
+            let image_check = self.image_check.as_ref().map(|check| check.check(&image));
+            self.input.tensors(&image, threads).map(|tensors| (tensors, Doubts { image_check, warnings }))
         })?;
         self.taught.check_view([placement.x.image, placement.y.image]).map_err(TaskError::Sent)?;
         let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {
             let outputs = numbers(&outputs)?;
-            let mut json = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
-            if let Some((check, report)) = self.image_check.as_ref().zip(checked) {
-                // An image of fewer bits fails as too dark, and more light would not help.
-                let explained =
-                    |failure: String| [&[failure.as_str()][..], &warnings[..]].concat().join("; ");
-                check.enforce(&report, &json).map_err(|failure| TaskError::Sent(explained(failure)))?;
-                image_check::append(&mut json, &report);
-            }
-            response::append_warnings(&mut json, &warnings);
+            let prediction = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
+            doubts
+                .confirm(self.pass.is_some() && prediction.verdict == self.pass)
+                .map_err(TaskError::Sent)?;
+            let json = Prediction { doubts, ..prediction }.to_json();
             report::attach(vec![predictions(&[json])?], self.report(&outputs, &placement, options.report))
         })
+    }
+
+    /// The whole image as the model gets it, with the warnings about it. `is_judged`: a verdict may depend on the result.
+    fn frame(&self, file: &DecodedImage, is_judged: bool) -> Result<(DecodedImage, Vec<Warning>), TaskError> {
+        let image = file.at_depth(self.bit_depth).map_err(TaskError::Sent)?;
+        // A taught model and an image check know how good images look.
+        let is_open = is_judged && self.image_check.is_none() && self.taught.framing.is_none();
+        let is_meant_dark = self.bit_depth == Some(*BIT_DEPTHS.end()) && file.is_shallow();
+        let doubt = is_open.then(|| image.doubt(is_meant_dark)).flatten();
+        let doubts =
+            doubt.into_iter().chain((is_judged && self.has_guessed_layout).then_some(Doubt::GuessedLayout));
+        // A doubt says more about the depth than the note.
+        let notes = if doubt.is_some() { Vec::from_iter(image.region_warning()) } else { image.warnings() };
+        let warnings = doubts.map(Warning::Doubt).chain(notes.into_iter().map(|note| note.to_owned().into()));
+        Ok((image, warnings.collect()))
     }
 
     /// The score report for outputs that were decoded.
@@ -386,8 +411,13 @@ impl Predictor {
         }
     }
 
-    /// The response as JSON, or why the outputs are implausible.
-    fn decode(&self, outputs: &[Output], placement: &Placement, options: Options) -> Result<Vec<u8>, String> {
+    /// The prediction, or why the outputs are implausible.
+    fn decode(
+        &self,
+        outputs: &[Output],
+        placement: &Placement,
+        options: Options,
+    ) -> Result<Prediction<f32>, String> {
         if outputs.len() != self.outputs.len() {
             return Err("outputs are missing".to_owned());
         }
@@ -408,4 +438,9 @@ fn predictions(documents: &[Vec<u8>]) -> Result<Tensor, RunError> {
 
 fn numbers(outputs: &[Tensor]) -> Result<Vec<Output>, TaskError> {
     outputs.iter().map(Output::new).collect()
+}
+
+#[cfg(test)]
+fn parsed(prediction: Result<Prediction<f32>, String>) -> serde_json::Value {
+    serde_json::from_slice(&prediction.unwrap().to_json()).unwrap()
 }

@@ -53,6 +53,8 @@ pub(crate) struct Rerank {
 struct Reranker {
     model: TextModel,
     prefix: String,
+    /// Whether the graph ends with the sigmoid.
+    gives_probability: bool,
 }
 
 #[derive(Deserialize)]
@@ -159,8 +161,9 @@ impl TaskKind for Rerank {
             );
             return Err(SettingError::new(KEYS.output, reason));
         }
+        let gives_probability = model.activation(output).is_some();
         let model = TextModel::new(&self.text(), model, output)?;
-        Ok(Arc::new(Reranker { model, prefix: self.prefix.clone().unwrap_or_default() }))
+        Ok(Arc::new(Reranker { gives_probability, model, prefix: self.prefix.clone().unwrap_or_default() }))
     }
 }
 
@@ -226,7 +229,8 @@ impl Reranker {
             let count = request.top_n.map(NonZeroUsize::get).or(document.top_k).unwrap_or(usize::MAX);
             // By logit, since the sigmoids of large ones are all 1.
             let order = top(&logits, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
-            let score = |logit| if request.raw_scores == Some(true) { logit } else { sigmoid(logit) };
+            let is_final = self.gives_probability || request.raw_scores == Some(true);
+            let score = |logit| if is_final { logit } else { sigmoid(logit) };
             let results = order.into_iter().map(|index| Ranked { index, score: score(logits[index]) });
             let results =
                 results.filter(|ranked| document.threshold.is_none_or(|min| min <= ranked.score)).collect();

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use lineside_node_repository::scan::FinalActivation;
 use serde::{Deserialize, Serialize};
 
 /// How far a probability may lie outside 0 to 1: a step of an output that is quantised to 8 bits, twice.
@@ -19,12 +20,45 @@ pub(crate) enum Activation {
     None,
 }
 
+/// What an output's scores mean, and who makes them so: the graph, or the task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Scoring {
+    pub(crate) activation: Activation,
+    pub(crate) is_in_graph: bool,
+}
+
 impl Activation {
+    /// What the activation that a graph ends with says about its scores.
+    pub(crate) fn of_graph(graph: Option<FinalActivation>) -> Option<Self> {
+        match graph? {
+            FinalActivation::Softmax => Some(Self::Softmax),
+            FinalActivation::Sigmoid => Some(Self::Sigmoid),
+            FinalActivation::Other => None,
+        }
+    }
+}
+
+impl Scoring {
+    /// # Errors
+    /// The settings state another activation than the one that the graph ends with.
+    pub(crate) fn new(stated: Activation, graph: Option<FinalActivation>) -> Result<Self, String> {
+        let activation = Activation::of_graph(graph).unwrap_or(stated);
+        if stated != Activation::None && stated != activation {
+            let [graph, stated] = [activation, stated].map(|it| format!("{it:?}").to_lowercase());
+            return Err(format!(
+                "the graph ends with a {graph}, so its scores take no {stated}: remove the key"
+            ));
+        }
+        Ok(Self { activation, is_in_graph: graph.is_some() })
+    }
+
+    /// Turns a model's outputs into scores.
     pub(crate) fn apply(self, scores: &mut [f32]) {
-        match self {
-            Self::Softmax => softmax(scores),
-            Self::Sigmoid => scores.iter_mut().for_each(|score| *score = sigmoid(*score)),
-            Self::None => {}
+        match self.activation {
+            _ if self.is_in_graph => {}
+            Activation::Softmax => softmax(scores),
+            Activation::Sigmoid => scores.iter_mut().for_each(|score| *score = sigmoid(*score)),
+            Activation::None => {}
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use lineside_records::{
-    Details, Durations, Failure, Filter, InspectionRecord, NewRecord, NoImage, Prediction, Search, Settings,
-    Store, StoreError, Verdict,
+    Details, Durations, Failure, Filter, InspectionRecord, NewRecord, NoImage, PredictionJson, Search,
+    Settings, Store, StoreError, Verdict,
 };
 use lineside_testing::eventually;
 use serde_json::json;
@@ -17,7 +17,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
     let store = open(directory.path(), &Settings::default());
     let prediction =
         json!({"boxes": [{"label": "pore", "score": 0.75, "box": [1, 0, 3, 2]}], "verdict": "NOK"});
-    let mut parsed = Prediction::parse(prediction.to_string().into()).unwrap();
+    let mut parsed = PredictionJson::parse(prediction.to_string().into()).unwrap();
     parsed.summary.execution =
         serde_json::from_value(json!({"provider": "openvino", "precision": "bf16"})).unwrap();
     store.submit_with(
@@ -119,7 +119,7 @@ async fn odd_values_cost_no_record() {
                 inference_ms: Some(f64::INFINITY),
                 image_wait_ms: None,
             },
-            prediction: Some(Prediction { json: vec![0xff].into(), ..Prediction::default() }),
+            prediction: Some(PredictionJson { json: vec![0xff].into(), ..PredictionJson::default() }),
             image: Some("<script>".into()),
             ..NewRecord::default()
         },

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use lineside_records::{BYTES_MIN, Details, NewRecord, Prediction, SeriesQuery, Settings, StoreError};
+use lineside_records::{BYTES_MIN, Details, NewRecord, PredictionJson, SeriesQuery, Settings, StoreError};
 use serde_json::json;
 
 use crate::harness::{DAY_MS, all, bad_part, files, jpeg, now_ms, number, open, sql};
@@ -45,7 +45,7 @@ async fn oldest_records_leave_with_their_images_but_still_count() {
 async fn lower_limit_shrinks_the_database_itself() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path(), &Settings::default());
-    let prediction = Prediction::parse(json!({"x": "x".repeat(100_000)}).to_string().into()).unwrap();
+    let prediction = PredictionJson::parse(json!({"x": "x".repeat(100_000)}).to_string().into()).unwrap();
     for part in 0..250 {
         store.submit_with(
             NewRecord { prediction: Some(prediction.clone()), ..bad_part(part, 0) },

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use lineside_records::{
-    Details, Filter, NewRecord, Prediction, Record, RecordPage, Search, Series, SeriesQuery, Settings, Store,
-    StoreError, Verdict,
+    Details, Filter, NewRecord, PredictionJson, Record, RecordPage, Search, Series, SeriesQuery, Settings,
+    Store, StoreError, Verdict,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::json;
@@ -45,7 +45,7 @@ impl TestCluster {
                         part: maybe(random, 0.7, &["1", "2"]),
                         version: maybe(random, 0.7, &["1", "2"]),
                         verdict: *Verdict::ALL.choose(random).unwrap(),
-                        prediction: Prediction::parse(json!({"boxes": boxes}).to_string().into()).ok(),
+                        prediction: PredictionJson::parse(json!({"boxes": boxes}).to_string().into()).ok(),
                         image: random.random_bool(0.2).then(|| jpeg(0, 20)),
                         ..NewRecord::default()
                     },
@@ -178,9 +178,9 @@ async fn page_that_ends_early_for_its_size_loses_nothing_in_a_merge() {
     let stores = [("press", 250_000), ("weld", 1)].map(|(id, bytes)| {
         let store = Store::open(&directory.path().join(id), member(id), &Settings::default()).unwrap();
         for part in 0..12 {
-            let prediction = Some(Prediction {
+            let prediction = Some(PredictionJson {
                 json: json!("x".repeat(bytes)).to_string().into(),
-                ..Prediction::default()
+                ..PredictionJson::default()
             });
             store.submit_with(
                 NewRecord { time_ms: part, prediction, ..bad_part(part, 0) },

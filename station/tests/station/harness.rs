@@ -15,7 +15,7 @@ use lineside_station::{
     Station, StationConfig, StationHandle, Status, TriggerConfig,
 };
 use lineside_testing::{PATIENCE, eventually, hold_clock};
-use lineside_wire::summary::Prediction;
+use lineside_wire::summary::PredictionJson;
 
 /// The longest deadline and PLC timeout that a station accepts.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
@@ -96,7 +96,7 @@ impl TestStation {
 impl Inference {
     pub(crate) fn respond(self, json: &'static str) {
         let prediction =
-            Prediction::parse(json.into()).map_err(|error| InspectError::Failed(error.to_string()));
+            PredictionJson::parse(json.into()).map_err(|error| InspectError::Failed(error.to_string()));
         let response =
             prediction.map(|prediction| ModelResponse { model_version: Some("3".to_owned()), prediction });
         drop(self.response.send(response));

@@ -17,8 +17,8 @@ COLOUR_TYPES = {1: 0, 3: 2, 4: 6}
 PNG_MODES = ("1", "L", "LA", "I;16", "P", "RGB", "RGBA")
 # The other 16-bit modes, which `convert` would clip at 255, with the raw mode that reads their bytes as "I;16".
 RAW_MODES = {"I;16B": "I;16B", "I;16L": "I;16", "I;16N": "I;16B" if sys.byteorder == "big" else "I;16"}
-# The file formats that a node decodes, by PIL's names. MPO is a JPEG with further frames.
-NODE_FORMATS = ("JPEG", "MPO", "PNG", "BMP", "TIFF")
+# The file formats that a node decodes, by PIL's names.
+NODE_FORMATS = ("JPEG", "PNG", "BMP", "TIFF")
 # Tags of TIFF and EXIF.
 BITS_PER_SAMPLE, ORIENTATION = 258, 274
 # Compression costs more time than it saves on a LAN.
@@ -67,7 +67,8 @@ def _source_file(image: Any) -> bytes | None:
 
     PIL's pixels can differ from a node's: it truncates 16-bit colour, and rounds JPEG and CMYK in its own way.
     """
-    if image.format not in NODE_FORMATS or not hasattr(image, "tile") or image.tell() != 0:
+    # The object is one frame, and a node passes no file of several.
+    if image.format not in NODE_FORMATS or not hasattr(image, "tile") or getattr(image, "is_animated", False):
         return None
     try:
         if image.fp is None:

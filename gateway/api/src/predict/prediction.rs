@@ -19,7 +19,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{
     Datatype, Fault, InputMedia, ModelVersion, Parameter, Parameters, Task, TaskSpec, bytes_elements,
-    summary::Prediction,
+    summary::PredictionJson,
 };
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::Value;
@@ -41,7 +41,7 @@ pub(super) struct PredictCall {
 pub struct Inspected {
     pub version: ModelVersion,
     /// The prediction, with the same JSON as `/predict` returns.
-    pub prediction: Prediction,
+    pub prediction: PredictionJson,
     pub flight: Flight,
 }
 
@@ -132,7 +132,11 @@ impl PredictCall {
             Ok(with_model(response, document))
         });
         let TaskBody { bytes, flight, .. } = body.await?;
-        Ok(Inspected { version, prediction: Prediction { json: bytes.into(), summary: *summary }, flight })
+        Ok(Inspected {
+            version,
+            prediction: PredictionJson { json: bytes.into(), summary: *summary },
+            flight,
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use lineside_wire::{
 use super::Inference;
 use crate::{
     dispatch::{InferenceError, Inferred},
-    telemetry::observe::Prediction,
+    telemetry::observe::Observation,
     worker_pool,
 };
 
@@ -58,7 +58,7 @@ impl Inference<'_> {
         let (worst, summary) = worker_pool::run(document.len(), move || {
             let words = VerdictWords::of(&models, request.model.as_str(), version);
             let mut worst = Verdict::None;
-            let mut report = |prediction: Prediction<'_>| {
+            let mut report = |prediction: Observation<'_>| {
                 worst = worst.worst(prediction.verdict);
                 if !is_station {
                     shared.observers.observe(&prediction);
@@ -123,8 +123,8 @@ impl Inference<'_> {
 }
 
 impl Request {
-    fn without_result(&self) -> Prediction<'_> {
-        Prediction {
+    fn without_result(&self) -> Observation<'_> {
+        Observation {
             model: &self.model,
             version: None,
             verdict: Verdict::Error,
@@ -141,8 +141,8 @@ impl Request {
         }
     }
 
-    fn failed<'a>(&'a self, fault: &'a Fault) -> Prediction<'a> {
-        Prediction {
+    fn failed<'a>(&'a self, fault: &'a Fault) -> Observation<'a> {
+        Observation {
             error: Some(fault),
             near_limit: image_check::failure_cause(fault),
             ..self.without_result()
@@ -155,8 +155,8 @@ impl Request {
         part: &'a PredictionView<'a>,
         verdict: Verdict,
         json: &'a [u8],
-    ) -> Prediction<'a> {
-        Prediction {
+    ) -> Observation<'a> {
+        Observation {
             version: Some(version),
             verdict,
             score: part.score(),

@@ -29,7 +29,7 @@ use crate::{
     gateway::Gateway,
     routing::{
         Attempt, Fallback, Route,
-        escalation::{self, Prediction},
+        escalation::{self, PredictRequest},
         image_check::StandInCheck,
     },
     transport::body::Reservation,
@@ -204,7 +204,7 @@ impl Inference<'_> {
         route: &'a Route,
         call: &'a InferCall,
         egress: Egress,
-    ) -> (Attempt<'a>, Prediction<'a>) {
+    ) -> (Attempt<'a>, PredictRequest<'a>) {
         let InferCall { params, payload, deadline, context } = call;
         let is_job = self.envelope.job_timeout.is_some();
         let attempt = Attempt {
@@ -216,7 +216,7 @@ impl Inference<'_> {
             hops: egress.hops,
             is_job,
         };
-        (attempt, Prediction { params, payload, egress, owner: self.caller.owner() })
+        (attempt, PredictRequest { params, payload, egress, owner: self.caller.owner() })
     }
 }
 
@@ -282,7 +282,7 @@ async fn probe(gateway: Arc<Gateway>, call: InferCall) -> bool {
 
 async fn fall_back(
     attempt: Attempt<'_>,
-    request: Prediction<'_>,
+    request: PredictRequest<'_>,
     limits: Option<ImageLimits>,
     edge: Fault,
 ) -> Result<Sourced<Source>, Fault> {

@@ -50,7 +50,7 @@ impl Escalation {
     pub(crate) async fn run(
         &self,
         attempt: Attempt<'_>,
-        request: Prediction<'_>,
+        request: PredictRequest<'_>,
     ) -> Result<(InferReply, Reservation, Source), Fault> {
         let target = attempt.route.target(&self.target).ok_or_else(|| self.without_route())?;
         if let Some(why) = request.egress.prohibition().filter(|_| target.upstream.is_some()) {
@@ -91,7 +91,7 @@ impl Escalation {
 
 /// A request for a prediction.
 #[derive(Clone, Copy)]
-pub(crate) struct Prediction<'a> {
+pub(crate) struct PredictRequest<'a> {
     pub(crate) params: &'a InferParams,
     pub(crate) payload: &'a PayloadBuilder,
     pub(crate) egress: Egress,
@@ -120,7 +120,7 @@ impl Route {
 /// Lets each target judge the best prediction so far, and returns the best one at the end.
 pub(crate) async fn escalate(
     attempt: Attempt<'_>,
-    request: Prediction<'_>,
+    request: PredictRequest<'_>,
     (mut reply, mut reservation, mut source): (InferReply, Reservation, Source),
 ) -> (InferReply, Reservation, Source) {
     // The edge has failed this part, and no target may pass it on such an image.
@@ -206,7 +206,7 @@ fn element(tensor: &Bytes) -> Bytes {
 /// Submits the job that calls `target`, and returns its id.
 async fn submit(
     attempt: Attempt<'_>,
-    request: Prediction<'_>,
+    request: PredictRequest<'_>,
     target: &Target,
     reason: Reason,
     reply: &InferReply,
@@ -230,7 +230,7 @@ async fn submit(
 }
 
 /// The HTTP request for the same prediction.
-fn stored_request(Prediction { params, payload, egress, .. }: Prediction<'_>) -> Request {
+fn stored_request(PredictRequest { params, payload, egress, .. }: PredictRequest<'_>) -> Request {
     let mut content_type = "application/octet-stream";
     let mut query = Vec::new();
     for (name, value) in &params.parameters {

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use lineside_balancer::InferReply;
 use lineside_wire::{
     Executed, Fault, FaultCode, PayloadBuilder, Verdict,
-    image_check::{CheckState, ImageLimits, ImageReport},
+    doubt::Doubts,
+    image_check::{CheckState, ImageLimits},
     summary::{PredictionView, VerdictWords},
 };
-use serde::Deserialize;
 use tokio::time::timeout_at;
 
 use super::{
@@ -82,14 +82,9 @@ impl StandInCheck {
 
 /// Whether a prediction reports that its image has failed the check.
 pub(super) async fn has_failed(prediction: Bytes) -> bool {
-    #[derive(Deserialize)]
-    struct Checked {
-        image_check: ImageReport,
-    }
-
     worker_pool::run(prediction.len(), move || {
-        serde_json::from_slice(&prediction)
-            .is_ok_and(|Checked { image_check }| image_check.state == CheckState::Failed)
+        let Doubts { image_check, .. } = serde_json::from_slice(&prediction).unwrap_or_default();
+        image_check.is_some_and(|report| report.state == CheckState::Failed)
     })
     .await
 }

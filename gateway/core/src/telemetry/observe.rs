@@ -19,7 +19,7 @@ pub const PART_PARAMETER: &str = lineside_wire::PART_PARAMETER;
 
 /// The result for one part: an image, or a row or text with its own verdict.
 #[derive(Clone, Copy, Debug)]
-pub struct Prediction<'a> {
+pub struct Observation<'a> {
     pub model: &'a ModelName,
     /// The version that responded, if any.
     pub version: Option<ModelVersion>,
@@ -48,7 +48,7 @@ pub struct Prediction<'a> {
 /// Observes every finished prediction of an existing model, except those of stations, which report their own results.
 pub trait PredictionObserver: Send + Sync {
     /// Called before the response is sent, so it must not block.
-    fn observe(&self, prediction: &Prediction<'_>);
+    fn observe(&self, prediction: &Observation<'_>);
 }
 
 /// The observers of one gateway.
@@ -62,7 +62,7 @@ impl Observers {
         self.0.rcu(|known| known.iter().chain([&observer]).cloned().collect::<Vec<_>>());
     }
 
-    pub(crate) fn observe(&self, prediction: &Prediction<'_>) {
+    pub(crate) fn observe(&self, prediction: &Observation<'_>) {
         self.0.load().iter().for_each(|observer| observer.observe(prediction));
     }
 }

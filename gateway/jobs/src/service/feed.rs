@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::remote;
-use crate::{JobService, document::Prediction, errors::rejection, now, request::JobRequest};
+use crate::{JobService, document::JobDocument, errors::rejection, now, request::JobRequest};
 
 /// How long a gateway holds a long poll open while nothing changes.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -70,8 +70,9 @@ pub(super) async fn local_changes(
         // Other owners' changes were skipped, and more changes may follow them.
         let has_advanced = seen.is_some_and(|seen| seen < now_seen);
         if !changed.is_empty() || seen.is_none() || deadline <= Instant::now() {
-            let changes =
-                changed.iter().map(|job| Change { place: job.change, job: Prediction::of(job, None).json() });
+            let changes = changed
+                .iter()
+                .map(|job| Change { place: job.change, job: JobDocument::of(job, None).json() });
             let changes = Changes { changes: changes.collect(), seen: now_seen };
             return Ok(HttpResponse::json(StatusCode::OK, &changes));
         }

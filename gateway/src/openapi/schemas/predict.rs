@@ -126,7 +126,7 @@ fn prediction() -> Value {
             "truncated": flag("The list of boxes was cut, or only the start of the text was read."),
             "verdict": verdict(),
             "image_check": image_check(),
-            "warnings": {"type": "array", "items": text("How the model's image may differ from the file, and what to do.")},
+            "warnings": {"type": "array", "items": text("How the model's image may differ from the file, or why it could not have passed, and what to do.")},
         },
         "examples": [{
             "model_name": "surface",

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use lineside_wire::fingerprint;
 
-use crate::prediction::{Content, Item, Prediction, each_item};
+use crate::prediction::{AnyPrediction, Content, Item, each_item};
 
 /// Longest decision: it is kept with a job, and may be a header's value.
 const DECISION_BYTES_MAX: usize = 128;
@@ -29,7 +29,7 @@ pub fn decision(document: &[u8]) -> String {
 fn whole(document: &[u8]) -> Option<String> {
     let mut text = String::new();
     let mut best_document = None;
-    Prediction::read(document)?.each_part(|content, verdict| {
+    AnyPrediction::read(document)?.each_part(|content, verdict| {
         let part = match (verdict, content) {
             (Some(verdict), _) => escaped(verdict),
             (None, Content::Labels(list)) => {

@@ -3,20 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use lineside_gateway::observe::Prediction;
+use lineside_gateway::observe::Observation;
 use lineside_records::{Durations, Failure, NewRecord};
 use lineside_station::Inspection;
 use lineside_wire::summary;
-use serde::Deserialize;
 
 /// The fraction of the threshold from which an anomaly score counts as near it.
 const NEAR_THRESHOLD: f64 = 0.9;
 
-/// The largest prediction that is parsed for such a score. Parsing runs on the station's task, which must not be
-/// delayed.
-const ANOMALY_BYTES_MAX: usize = 4 << 10;
-
-pub(super) fn of_prediction(prediction: &Prediction<'_>, now_ms: u64) -> NewRecord {
+pub(super) fn of_prediction(prediction: &Observation<'_>, now_ms: u64) -> NewRecord {
     let total_ms = millis(prediction.duration);
     NewRecord {
         time_ms: now_ms.saturating_sub(total_ms as u64),
@@ -27,7 +22,7 @@ pub(super) fn of_prediction(prediction: &Prediction<'_>, now_ms: u64) -> NewReco
         model: prediction.model.to_string(),
         version: prediction.version.map(|version| version.to_string()),
         verdict: prediction.verdict,
-        prediction: prediction.document.map(|(view, json)| summary::Prediction {
+        prediction: prediction.document.map(|(view, json)| summary::PredictionJson {
             json: Bytes::copy_from_slice(json),
             summary: summary::Summary { execution: prediction.execution.cloned(), ..view.summary() },
         }),
@@ -65,25 +60,12 @@ pub(super) fn of_inspection(inspection: &Inspection, images_kept: u32) -> NewRec
         request_id: None,
         image: inspection.image.as_ref().map(|image| image.bytes.clone()),
         images_kept: images_kept as usize,
-        is_near_threshold: inspection.prediction.as_ref().is_some_and(|it| is_near_threshold(&it.json)),
+        is_near_threshold: inspection.prediction.as_ref().is_some_and(|it| is_near_threshold(&it.summary)),
     }
 }
 
-fn is_near_threshold(prediction: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct AnomalyPrediction {
-        anomaly: Anomaly,
-    }
-    #[derive(Deserialize)]
-    struct Anomaly {
-        score: f64,
-        threshold: f64,
-    }
-
-    let is_near = |AnomalyPrediction { anomaly }: AnomalyPrediction| {
-        anomaly.score >= anomaly.threshold * NEAR_THRESHOLD
-    };
-    prediction.len() <= ANOMALY_BYTES_MAX && serde_json::from_slice(prediction).is_ok_and(is_near)
+fn is_near_threshold(summary: &summary::Summary) -> bool {
+    summary.score.zip(summary.threshold).is_some_and(|(score, threshold)| score >= threshold * NEAR_THRESHOLD)
 }
 
 fn millis(duration: Duration) -> f64 {

@@ -14,7 +14,7 @@ use lineside_certs::AuditLog;
 use lineside_diagnosis::{capacity, subject};
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
-use lineside_gateway::observe::{Prediction, PredictionObserver};
+use lineside_gateway::observe::{Observation, PredictionObserver};
 use lineside_member_config::Config;
 use lineside_member_control::{cluster::local_member::LocalMember, data_dir::state_directory};
 use lineside_records::{Details, Member, NewRecord, Settings, Store};
@@ -258,7 +258,7 @@ impl Recorder {
 }
 
 impl PredictionObserver for Recorder {
-    fn observe(&self, prediction: &Prediction<'_>) {
+    fn observe(&self, prediction: &Observation<'_>) {
         if self.settings.load().includes(prediction.model.as_str()) {
             let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
             self.submit(

@@ -4,10 +4,11 @@ use std::sync::{Arc, Weak};
 
 use lineside_gateway::{GatewayRpc, worker_pool};
 use lineside_member_control::cluster::state::ClusterState;
+use lineside_node::DecodedImage;
 use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse};
 use lineside_wire::{Fault, FaultCode, Parameters, image_check};
 
-use super::{Directory, problems, region, threshold};
+use super::{Directory, problems, recipe_result::Adjustment};
 
 #[derive(Clone)]
 pub(super) struct GatewayInspector {
@@ -27,7 +28,10 @@ impl Inspector for GatewayInspector {
             // earlier releases.
             if let Some(region) = recipe.region {
                 // Always use the worker pool, because a small file can hold a large image.
-                let crop = worker_pool::run(usize::MAX, move || region::crop(image, region));
+                let crop = worker_pool::run(usize::MAX, move || {
+                    let image = DecodedImage::decode(image)?;
+                    Ok((image.region_file(region)?, image.region_warning()))
+                });
                 (image, warning) = crop.await.map_err(InspectError::Failed)?;
             }
             let model = (recipe.model.as_str(), recipe.version);
@@ -45,14 +49,10 @@ impl Inspector for GatewayInspector {
             {
                 return Err(InspectError::Failed(why));
             }
-            if let Some(limit) = recipe.threshold {
-                prediction = threshold::apply(prediction, limit, &config).map_err(InspectError::Failed)?;
-            }
-            if let Some(region) = recipe.region {
-                let json = prediction.json;
-                let shifted =
-                    worker_pool::run(json.len(), move || region::map_to_whole_image(&json, region, warning));
-                prediction.json = shifted.await.map_err(InspectError::Failed)?;
+            let adjustment = Adjustment { threshold: recipe.threshold, region: recipe.region, warning };
+            if !adjustment.is_empty() {
+                let bytes = prediction.json.len();
+                prediction = worker_pool::run(bytes, move || adjustment.apply(&prediction, &config)).await?;
             }
             Ok(ModelResponse { model_version: Some(version), prediction })
         })

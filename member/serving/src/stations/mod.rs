@@ -27,11 +27,10 @@ mod observer;
 mod overlaps;
 pub mod placement;
 pub mod problems;
-mod region;
+mod recipe_result;
 mod rows;
 pub mod standby;
 mod teaching_images;
-mod threshold;
 mod triggers;
 
 pub use directory::Directory;

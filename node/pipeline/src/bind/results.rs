@@ -6,10 +6,13 @@ use std::collections::BTreeSet;
 
 use lineside_wire::{TaskOutput, task_kind};
 
-use crate::{ModelFacts, PipelineError, definition::Selector, prediction::ANOMALY_LABELS, unknown};
+use crate::{ModelFacts, PipelineError, definition::Selector, unknown};
 
 /// The score from which an independent label applies, as in a single model's verdict.
 const INDEPENDENT_SCORE_MIN: f64 = 0.5;
+
+/// The labels that rules see in an anomaly detector's result, by index.
+pub(crate) const ANOMALY_LABELS: [&str; 2] = ["normal", "anomalous"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum Kind {

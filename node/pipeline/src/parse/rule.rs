@@ -67,7 +67,8 @@ pub(super) fn rule(field: Field<'_>, names: &Names<'_>) -> Result<Rule, Pipeline
     } else {
         table.reject(&["min_value", "max_value"], "needs output")?;
         let per = table.read("per", |field| names.step(field))?;
-        Test::Count { selector: selector(&table)?, expected: count(&table)?, per }
+        let states_minimum = table.get("count").or(table.get("min_count")).is_some();
+        Test::Count { selector: selector(&table)?, expected: count(&table)?, states_minimum, per }
     };
     Ok(Rule { step, line: field.line, test })
 }
@@ -94,7 +95,9 @@ fn count(table: &Table<'_>) -> Result<Count, PipelineError> {
     }
     let read = |key: &str| table.read(key, |field| field.whole(0..=COUNT_MAX));
     let message = match (read("min_count")?.unwrap_or(0), read("max_count")?.unwrap_or(usize::MAX)) {
-        (0, usize::MAX) => "this rule would always hold: add count, max_count, output or a min_count above 0",
+        (0, usize::MAX) if table.get("min_count").is_none() => {
+            "this rule would always hold: add count, max_count, output or a min_count above 0"
+        }
         (min, max) if min > max => "this rule would never hold: min_count is above max_count",
         (min, max) => return Ok(Count::Range(min, max)),
     };

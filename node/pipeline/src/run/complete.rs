@@ -1,13 +1,16 @@
 //! Records what a step's model gave: reads the predictions, moves their boxes into the image, merges and filters.
 
-use lineside_wire::{Datatype, Fault, FaultCode, Tensor, bytes_elements};
+use lineside_wire::{
+    Datatype, Fault, FaultCode, Tensor, bytes_elements,
+    doubt::Doubts,
+    prediction::{Detection, Label, Prediction},
+};
 
-use super::{Item, Run, Target};
+use super::{Item, Run, Target, label};
 use crate::{
-    bind::{Kind, Plan},
+    bind::{ANOMALY_LABELS, Kind, Plan},
     definition::Source,
     geometry,
-    prediction::{Detection, Prediction},
     rules::{Truth, matches},
 };
 
@@ -41,7 +44,7 @@ impl Run {
             return Err(self.fault(at, FaultCode::LimitExceeded, &message));
         }
         let targets = self.outcomes[at].targets.clone();
-        let predictions = read(&outputs, targets.len(), bound.unfiltered.kind).map_err(|reason| {
+        let mut predictions = read(&outputs, targets.len(), bound.unfiltered.kind).map_err(|reason| {
             self.fault(
                 at,
                 FaultCode::InferenceFailed,
@@ -49,9 +52,16 @@ impl Run {
             )
         })?;
         let outcome = &mut self.outcomes[at];
-        let reports = predictions.iter().filter_map(|prediction| prediction.image_check);
-        outcome.image_check = reports.max_by_key(|report| report.state);
-        outcome.warnings = predictions.iter().flat_map(|prediction| prediction.warnings.clone()).collect();
+        // The response has those of all steps, each once.
+        let doubts =
+            Vec::from_iter(predictions.iter_mut().map(|prediction| std::mem::take(&mut prediction.doubts)));
+        outcome.doubts = Some(Doubts {
+            image_check: doubts
+                .iter()
+                .filter_map(|doubts| doubts.image_check)
+                .max_by_key(|report| report.state),
+            warnings: doubts.into_iter().flat_map(|doubts| doubts.warnings).collect(),
+        });
         if bound.has_verdict {
             outcome.failed = predictions.iter().filter(|prediction| prediction.verdict != bound.pass).count();
         }
@@ -65,7 +75,7 @@ impl Run {
                 boxes.extend(found.drain(..).map(|detection| (target, detection)));
             } else {
                 let (labels, embedding) =
-                    (prediction.crop_labels(), prediction.embedding.clone().unwrap_or_default());
+                    (crop_labels(&prediction), prediction.embedding.clone().unwrap_or_default());
                 let truth = matches(&bound.unfiltered, &plan.pipeline.steps[at].filter, &labels);
                 self.outcomes[at]
                     .keep(Item { node: target.node, labels, embedding, is_sure: target.is_sure }, truth);
@@ -79,7 +89,11 @@ impl Run {
     /// Gives a prediction, whose boxes were taken out, to the box or the step that it is about.
     fn attach(&mut self, plan: &Plan, at: usize, target: Target, mut prediction: Prediction) {
         if let Some(node) = target.node {
-            self.nodes[node].detection.results.insert(plan.pipeline.steps[at].name.clone(), prediction);
+            self.nodes[node]
+                .detection
+                .results
+                .get_or_insert_default()
+                .insert(plan.pipeline.steps[at].name.clone(), prediction);
             return;
         }
         let result = &mut self.outcomes[at].result;
@@ -94,7 +108,7 @@ impl Run {
     fn add_boxes(&mut self, plan: &Plan, at: usize, mut boxes: Vec<(Target, Detection)>) {
         let step = &plan.pipeline.steps[at];
         let results = &plan.steps[at].unfiltered;
-        boxes.retain(|(_, detection)| matches(results, &step.filter, &[detection.label()]) == Truth::True);
+        boxes.retain(|(_, detection)| matches(results, &step.filter, &[label(detection)]) == Truth::True);
         if let Source::Tiles(_) = step.source {
             boxes.sort_by(|(_, a), (_, b)| {
                 b.score.unwrap_or_default().total_cmp(&a.score.unwrap_or_default())
@@ -113,7 +127,7 @@ impl Run {
             boxes = merged.into_iter().map(|detection| (target, detection)).collect();
         }
         for (target, detection) in boxes {
-            let labels = vec![detection.label()];
+            let labels = vec![label(&detection)];
             let node = Some(self.add_node(at, target.node, detection));
             self.outcomes[at].items.push(Item {
                 node,
@@ -123,6 +137,13 @@ impl Run {
             });
         }
     }
+}
+
+/// What a prediction says about its whole crop, best first.
+fn crop_labels(prediction: &Prediction) -> Vec<Label> {
+    let Some(anomaly) = &prediction.anomaly else { return prediction.labels.clone().unwrap_or_default() };
+    let index = usize::from(anomaly.anomalous);
+    vec![Label { label: Some(ANOMALY_LABELS[index].to_owned()), index, score: anomaly.score }]
 }
 
 /// One prediction of the expected kind for each target.

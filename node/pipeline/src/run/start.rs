@@ -1,14 +1,13 @@
 //! Starts a step: works out its crops or tensors, or does it at once if it has no model.
 
-use lineside_wire::{Fault, FaultCode, Tensor, TensorSpec};
+use lineside_wire::{Fault, FaultCode, Tensor, TensorSpec, prediction::Detection};
 
-use super::{Item, Run, Target};
+use super::{Item, Run, Target, label};
 use crate::{
     Work,
     bind::{Kind, Plan},
     definition::{Source, Step, TensorRef},
     geometry::{self, Tiles},
-    prediction::Detection,
     rules::{Truth, matches},
     tensors::{BOXES, EMBEDDING, SCORES, encode},
 };
@@ -82,8 +81,8 @@ impl Run {
                 );
                 return Err(self.fault(at, FaultCode::InvalidParams, &message));
             }
-            let detection = Detection::fixed(Some(name.clone()), index, *region);
-            let labels = vec![detection.label()];
+            let detection = fixed_box(Some(name.clone()), index, *region);
+            let labels = vec![label(&detection)];
             if step.model.is_some() {
                 let node = Some(self.add_node(at, None, detection));
                 self.outcomes[at].targets.push(Target { region: *region, node, is_sure: true });
@@ -101,7 +100,7 @@ impl Run {
             (is_detector && count > 1 && tiles.whole_image != Some(false)).then(|| self.whole_image().region);
         let total = count.saturating_add(usize::from(whole.is_some()));
         for (index, region) in layout.chain(whole).take(step.crops_max).enumerate() {
-            let node = (!is_detector).then(|| self.add_node(at, None, Detection::fixed(None, index, region)));
+            let node = (!is_detector).then(|| self.add_node(at, None, fixed_box(None, index, region)));
             self.outcomes[at].targets.push(Target { region, node, is_sure: true });
         }
         let outcome = &mut self.outcomes[at];
@@ -158,4 +157,9 @@ impl Run {
             }
         }
     }
+}
+
+/// A region or a tile.
+fn fixed_box(label: Option<String>, index: usize, corners: [u32; 4]) -> Detection {
+    Detection { label, index, corners: corners.map(f64::from), ..Detection::default() }
 }

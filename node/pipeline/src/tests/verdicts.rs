@@ -1,8 +1,8 @@
-use lineside_wire::{FaultCode, Parameter};
+use lineside_wire::{FaultCode, Parameter, doubt::Doubt};
 use proptest::{collection::vec, prelude::*};
 use serde_json::{Value, json};
 
-use super::{CLASSIFY, FIND, NONE_BENT, class, file, params, run, screw, screws, try_run};
+use super::{CLASSIFY, FIND, NONE_BENT, class, file, load, params, run, screw, screws, try_run};
 
 #[test]
 fn response_has_each_box_with_its_results_and_every_step() {
@@ -23,12 +23,65 @@ fn response_has_each_box_with_its_results_and_every_step() {
 }
 
 #[test]
-fn no_box_is_an_ordinary_result_but_is_not_all_good() {
+fn no_crop_passes_only_where_a_rule_says_that_there_may_be_none() {
+    let only_screws = "{ name = 'only', filter = 'screws', labels = 'screw' }";
+    let filtered = [FIND, only_screws, "{ name = 'state', model = 'state', crop = 'only' }"];
+    let inside = [FIND, "{ name = 'state', model = 'finder', crop = 'screws' }"];
+    let nested = [FIND, inside[1], "{ name = 'last', model = 'state', crop = 'state' }"];
+    // Whether an empty image passes, and whether the file lacks a count.
+    let (passes, fails, unstated) = ((true, false), (false, false), (false, true));
+    for (steps, rules, expected) in [
+        (&[FIND, CLASSIFY][..], &[NONE_BENT][..], unstated),
+        (&[FIND, CLASSIFY], &[NONE_BENT, "{ step = 'screws', max_count = 6 }"], unstated),
+        (&[FIND, CLASSIFY], &["{ step = 'state', labels = 'bent', min_count = 0, max_count = 1 }"], unstated),
+        (&[FIND, CLASSIFY], &["{ step = 'screws', labels = 'nut', count = 0 }"], unstated),
+        (&[FIND, CLASSIFY], &[NONE_BENT, "{ step = 'screws', min_count = 0 }"], passes),
+        (&[FIND, CLASSIFY], &[NONE_BENT, "{ step = 'state', min_count = 0 }"], passes),
+        (&[FIND, CLASSIFY], &["{ step = 'screws', count = 0 }"], passes),
+        (&[FIND, CLASSIFY], &[NONE_BENT, "{ step = 'screws', count = 6 }"], fails),
+        (&[FIND, CLASSIFY], &["{ step = 'state', labels = 'good', count = 'all' }"], fails),
+        (&filtered, &[NONE_BENT, "{ step = 'screws', labels = 'screw', min_count = 0 }"], passes),
+        (&filtered, &[NONE_BENT, "{ step = 'screws', labels = 'screw', count = 6 }"], fails),
+        (&inside, &["{ step = 'state', count = 0 }"], unstated),
+        (&inside, &["{ step = 'state', per = 'screws', count = 1 }"], unstated),
+        (
+            &nested,
+            &[
+                "{ step = 'screws', min_count = 0 }",
+                "{ step = 'state', per = 'screws', count = 1 }",
+                "{ step = 'last', min_count = 0 }",
+            ],
+            passes,
+        ),
+    ] {
+        let verdict = run(steps, rules, &json!({"screws": [screws(0)]})).response["verdict"].take();
+        let warnings = load(&file(steps, rules)).unwrap().warnings();
+        assert_eq!((verdict == "OK", !warnings.is_empty()), expected, "{rules:?}: {warnings:?}");
+    }
     let script = json!({"screws": [screws(0)]});
-    run(&[FIND, CLASSIFY], &[NONE_BENT], &script).passes();
-    run(&[FIND, CLASSIFY], &["{ step = 'state', labels = 'good', count = 'all' }"], &script)
-        .fails_with("at least 1");
+    run(&[FIND, CLASSIFY], &[NONE_BENT], &script).fails_with("add { step = \"screws\", min_count = 1 }");
     assert_eq!(run(&[FIND, CLASSIFY], &[], &script).response.get("verdict"), None);
+    assert!(
+        load(&file(&[FIND, CLASSIFY], &["{ step = 'screws', min_count = 0 }"])).is_err(),
+        "all would pass"
+    );
+}
+
+#[test]
+fn a_blank_frame_stops_a_pass_unless_a_step_has_its_own_standard() {
+    let with = |label: &str, is_exempt: bool| {
+        let (mut found, mut state) = (screws(1), class(label, 1.0));
+        found["warnings"] = json!([Doubt::Black.message()]);
+        state["warnings"] = if is_exempt { json!([]) } else { found["warnings"].clone() };
+        try_run(
+            &file(&[FIND, CLASSIFY], &[NONE_BENT]),
+            &json!({"screws": [found], "state": [state]}),
+            &params(),
+        )
+    };
+    assert_eq!(with("good", false).err().unwrap().message, Doubt::Black.message());
+    with("bent", false).unwrap().fails_with("found 1 bent");
+    with("good", true).unwrap().passes();
 }
 
 #[test]
@@ -196,7 +249,7 @@ proptest! {
         let response = try_run(&file(&[FIND, CLASSIFY], &[&rule]), &script, &params).unwrap().response;
 
         let may_be_bent = parts.iter().filter(|(is_bent, score)| *is_bent || *score < 0.5).count();
-        prop_assert_eq!(response["verdict"] == "OK", may_be_bent <= bent_max);
+        prop_assert_eq!(response["verdict"] == "OK", !parts.is_empty() && may_be_bent <= bent_max);
         let listed = if threshold <= 0.9 { parts.len().min(top_k as usize) } else { 0 };
         prop_assert_eq!(response["boxes"].as_array().unwrap().len(), listed);
         prop_assert!(response.get("truncated").is_none());

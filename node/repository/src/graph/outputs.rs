@@ -1,14 +1,18 @@
-//! Derives from a graph whether each output repeats an input, and which classes it has. Pure.
+//! Derives from a graph whether each output repeats an input, which classes it has, and its activation. Pure.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
-use super::{Graph, Operation, name_hash};
+use super::{
+    Graph, Operation,
+    activation::{FinalActivation, final_activations},
+    name_hash,
+};
 
 /// Operators that change only the type or shape of their first input.
-const VIEWS: [&str; 6] = ["Identity", "Cast", "Reshape", "Flatten", "Squeeze", "Unsqueeze"];
+pub(super) const VIEWS: [&str; 6] = ["Identity", "Cast", "Reshape", "Flatten", "Squeeze", "Unsqueeze"];
 
 /// Operators that transform scores, but keep their classes.
 const ACTIVATIONS: [&str; 4] = ["Normalizer", "Softmax", "LogSoftmax", "Sigmoid"];
@@ -21,6 +25,8 @@ pub struct OutputFacts {
     pub repeats_input: bool,
     /// The classes, if the output holds the label or the scores of a classifier.
     pub classes: Option<Arc<Classes>>,
+    /// How the graph has made the output probabilities, if it has.
+    pub activation: Option<FinalActivation>,
 }
 
 /// The classes of a classifier.
@@ -61,8 +67,12 @@ pub(crate) fn facts(graph: &Graph) -> BTreeMap<String, OutputFacts> {
             classes.insert(*output, inherited);
         }
     }
-    let facts =
-        |value| OutputFacts { repeats_input: copies.contains(&value), classes: classes.get(&value).cloned() };
+    let activations = final_activations(graph);
+    let facts = |value| OutputFacts {
+        repeats_input: copies.contains(&value),
+        classes: classes.get(&value).cloned(),
+        activation: activations.get(&value).copied(),
+    };
     graph.outputs.iter().map(|name| (name.clone(), facts(name_hash(name)))).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Not;
 
-use lineside_node_repository::settings::SettingError;
+use lineside_node_repository::{scan::FinalActivation, settings::SettingError};
 use lineside_wire::{TaskOutput, Tensor};
 use serde::Serialize;
 
@@ -11,13 +11,13 @@ use crate::{
     context::TaskContext,
     error::TaskError,
     report::{Report, confidence},
-    scores::{Activation, best_first, top},
+    scores::{Activation, Scoring, best_first, top},
     text::prepare_each,
 };
 
 #[derive(Debug)]
 pub(super) struct LabelHead {
-    activation: Activation,
+    scoring: Scoring,
     top_k: usize,
     threshold: Option<f32>,
     judge: Option<Judge>,
@@ -41,17 +41,23 @@ struct Label<'a> {
 
 impl LabelHead {
     /// # Errors
-    /// The verdict does not fit the labels.
-    pub(super) fn new(settings: &Classify, labels: &[String]) -> Result<Self, SettingError> {
-        let activation = settings.activation.unwrap_or(Activation::Softmax);
+    /// The activation does not fit the graph, or the verdict does not fit the labels.
+    pub(super) fn new(
+        settings: &Classify,
+        labels: &[String],
+        graph: Option<FinalActivation>,
+    ) -> Result<Self, SettingError> {
+        let scoring = Scoring::new(settings.activation.unwrap_or(Activation::Softmax), graph)
+            .map_err(|reason| SettingError::new("classify.activation", reason))?;
+        let activation = scoring.activation;
         let judge =
             settings.verdict.as_ref().map(|verdict| Judge::new(verdict, labels, activation)).transpose()?;
-        Ok(Self { activation, top_k: settings.top_k as usize, threshold: settings.threshold, judge })
+        Ok(Self { scoring, top_k: settings.top_k as usize, threshold: settings.threshold, judge })
     }
 
     /// Completes the description of its labels.
     pub(super) fn output(&self, labels: TaskOutput) -> TaskOutput {
-        let scores = match self.activation {
+        let scores = match self.scoring.activation {
             Activation::Softmax => TaskOutput::EXCLUSIVE,
             Activation::Sigmoid => TaskOutput::INDEPENDENT,
             Activation::None => TaskOutput::RAW,
@@ -76,8 +82,8 @@ impl LabelHead {
         model.run(&sequences, turn, |at, row| {
             classifier.check(row)?;
             let mut scores = row.values.to_vec();
-            self.activation.apply(&mut scores);
-            lowest = lowest.map(|lowest| lowest.min(confidence(&scores, self.activation)));
+            self.scoring.apply(&mut scores);
+            lowest = lowest.map(|lowest| lowest.min(confidence(&scores, self.scoring.activation)));
             let count = request.top_k.unwrap_or(self.top_k);
             let order = top(&scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
             let shown =

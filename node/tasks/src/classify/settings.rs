@@ -109,6 +109,9 @@ impl Classify {
             let numbered = has_head.then(|| (0..count).map(|index| format!("LABEL_{index}")).collect());
             origins.fill(LABELS, &mut self.labels, numbered, "default");
         }
+        let in_graph =
+            Activation::of_graph(model.activation(output)).filter(|_| self.entities == Some(false));
+        origins.fill(ACTIVATION, &mut self.activation, in_graph, "the graph");
         if self.entities == Some(false) && self.activation.is_none() {
             let has_one_label = self.labels.as_ref().is_some_and(|labels| labels.len() == 1);
             let problem_type = files.config.problem_type.as_deref();

@@ -2,10 +2,13 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::{TaskOutput, teaching};
-use serde::Serialize;
+use lineside_wire::{
+    TaskOutput,
+    prediction::{Anomaly, Check, Heatmap, Prediction},
+    teaching,
+};
 
-use super::{Options, Output, image::encode_gray_png, response::to_json, settings::Predict, verdict::Judge};
+use super::{Options, Output, image::encode_gray_png, settings::Predict, verdict::Judge};
 use crate::{
     fitting::{ModelContext, position},
     scores::is_probability,
@@ -28,38 +31,6 @@ pub(super) struct AnomalyDetector {
     /// Of a taught model: the position of its checks' scores, and their names.
     checks: Option<(usize, Vec<String>)>,
     judge: Judge,
-}
-
-#[derive(Serialize)]
-struct Response<'a> {
-    anomaly: Anomaly<'a>,
-    verdict: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    heatmap: Option<Heatmap>,
-}
-
-#[derive(Serialize)]
-struct Anomaly<'a> {
-    score: f32,
-    threshold: f32,
-    anomalous: bool,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    checks: Vec<Check<'a>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    failed_checks: Vec<Check<'a>>,
-}
-
-#[derive(Clone, Copy, Serialize)]
-struct Check<'a> {
-    label: &'a str,
-    score: f32,
-}
-
-#[derive(Serialize)]
-struct Heatmap {
-    width: u32,
-    height: u32,
-    png: String,
 }
 
 impl AnomalyDetector {
@@ -104,7 +75,7 @@ impl AnomalyDetector {
 
     /// # Errors
     /// The outputs are implausible.
-    pub(super) fn decode(&self, outputs: &[Output], options: Options) -> Result<Vec<u8>, String> {
+    pub(super) fn decode(&self, outputs: &[Output], options: Options) -> Result<Prediction<f32>, String> {
         let [score] = outputs[0].values[..] else {
             return Err(format!(
                 "its anomaly score has the shape {:?}: one number is needed",
@@ -144,18 +115,19 @@ impl AnomalyDetector {
         });
         let checks = self.checks(outputs);
         // They explain the verdict, so a request's threshold does not count.
-        let failed_checks = checks.iter().copied().filter(|check| self.threshold < check.score).collect();
-        Ok(to_json(&Response {
-            anomaly: Anomaly { score, threshold, anomalous: threshold < score, checks, failed_checks },
-            verdict: self.judge.word(!fails),
+        let failed_checks = checks.iter().filter(|check| self.threshold < check.score).cloned().collect();
+        Ok(Prediction {
+            anomaly: Some(Anomaly { score, threshold, anomalous: threshold < score, checks, failed_checks }),
+            verdict: Some(self.judge.word(!fails)),
             heatmap: heatmap.transpose()?,
-        }))
+            ..Prediction::default()
+        })
     }
 
     /// The worst first.
-    fn checks(&self, outputs: &[Output]) -> Vec<Check<'_>> {
+    fn checks(&self, outputs: &[Output]) -> Vec<Check<f32>> {
         let all = self.checks.iter().flat_map(|(at, names)| names.iter().zip(&outputs[*at].values));
-        let mut all = Vec::from_iter(all.map(|(label, score)| Check { label, score: *score }));
+        let mut all = Vec::from_iter(all.map(|(label, score)| Check { label: label.clone(), score: *score }));
         all.sort_by(|one, other| other.score.total_cmp(&one.score));
         all
     }
@@ -175,11 +147,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        predict::{image::decode, response::parsed},
+        predict::{image::decode, parsed},
         verdict::VerdictSettings,
     };
 
-    fn decoded(score: f32, decision: f32, options: Options) -> Result<Vec<u8>, String> {
+    fn decoded(score: f32, decision: f32, options: Options) -> Result<Prediction<f32>, String> {
         let judge = Judge::new(&VerdictSettings::default(), &[], THRESHOLD).unwrap();
         let detector = AnomalyDetector {
             threshold: THRESHOLD,

@@ -57,6 +57,9 @@ fn indexed(palette: [[u8; 3]; 256]) -> Format {
     }
 }
 
+/// Spare capacity of a written file, so that a trailer does not copy it.
+const TRAILER_BYTES: usize = 64;
+
 /// Writes an uncompressed file: 8 bits with a gray palette, or 24 bits.
 pub(super) fn encode(image: &Raster<'_>) -> Vec<u8> {
     let (width, height, channels) = (image.width as usize, image.height as usize, image.channels());
@@ -79,7 +82,7 @@ pub(super) fn encode(image: &Raster<'_>) -> Vec<u8> {
         shades,
         0,
     ];
-    let mut file = Vec::with_capacity(header[0]);
+    let mut file = Vec::with_capacity(header[0] + TRAILER_BYTES);
     file.extend(b"BM");
     // A decoded image has at most 200 MB.
     file.extend(header.into_iter().flat_map(|field| (field as u32).to_le_bytes()));

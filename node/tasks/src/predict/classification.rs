@@ -1,18 +1,15 @@
 //! A score for each label. Pure.
 
-use lineside_node_repository::settings::SettingError;
-use lineside_wire::{TaskOutput, TensorSpec};
-use serde::Serialize;
-
-use super::{
-    Options, Output,
-    response::{Label, to_json},
-    settings::Predict,
-    verdict::Judge,
+use lineside_node_repository::{scan::FinalActivation, settings::SettingError};
+use lineside_wire::{
+    TaskOutput, TensorSpec,
+    prediction::{Label, Prediction},
 };
+
+use super::{Options, Output, settings::Predict, verdict::Judge};
 use crate::{
     report::{Report, confidence},
-    scores::{Activation, best_first, is_probability, top},
+    scores::{Activation, Scoring, best_first, is_probability, top},
 };
 
 /// The sigmoid's score from which a label applies, unless `min_score` is set.
@@ -20,20 +17,14 @@ const SIGMOID_SCORE_MIN: f32 = 0.5;
 
 #[derive(Debug)]
 pub(super) struct Classifier {
-    /// `None` where neither the settings nor the files name one.
-    activation: Option<Activation>,
+    scoring: Scoring,
+    /// Whether neither the settings nor the files name an activation.
+    is_unstated: bool,
     top_k: u32,
     threshold: Option<f32>,
     judge: Option<Judge>,
     /// Whether the test image showed that the model's outputs are no probabilities.
     gives_logits: bool,
-}
-
-#[derive(Serialize)]
-struct Response<'a> {
-    labels: Vec<Label<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    verdict: Option<&'a str>,
 }
 
 impl Classifier {
@@ -42,12 +33,16 @@ impl Classifier {
     pub(super) fn new(
         settings: &Predict,
         output: &TensorSpec,
+        graph: Option<FinalActivation>,
         labels: &[String],
     ) -> Result<Self, SettingError> {
         let by_flag =
             settings.softmax.map(|softmax| if softmax { Activation::Softmax } else { Activation::None });
         let activation = settings.activation.or(by_flag);
-        let is_sigmoid = activation == Some(Activation::Sigmoid);
+        let key = if settings.softmax == Some(true) { "predict.softmax" } else { "predict.activation" };
+        let scoring = Scoring::new(activation.unwrap_or(Activation::None), graph)
+            .map_err(|reason| SettingError::new(key, reason))?;
+        let is_sigmoid = scoring.activation == Activation::Sigmoid;
         if !is_sigmoid && settings.verdict.as_ref().is_some_and(|verdict| verdict.ok.is_empty()) {
             return Err(SettingError::new(
                 "predict.verdict.ok",
@@ -58,7 +53,8 @@ impl Classifier {
         let judge =
             settings.verdict.as_ref().map(|verdict| Judge::new(verdict, labels, score_min)).transpose()?;
         let classifier = Self {
-            activation,
+            scoring,
+            is_unstated: activation.is_none(),
             top_k: settings.top_k,
             threshold: settings.threshold,
             judge,
@@ -80,7 +76,6 @@ impl Classifier {
                 format!("there are {} labels, but the output {name:?} has {count} scores", labels.len());
             return Err(SettingError::new(key, reason));
         }
-        let key = if settings.softmax == Some(true) { "predict.softmax" } else { "predict.activation" };
         classifier.check_count(count).map_err(|reason| SettingError::new(key, reason))?;
         Ok(classifier)
     }
@@ -90,7 +85,7 @@ impl Classifier {
         let has_no_limit = self.judge.as_ref().is_some_and(|judge| judge.score_min == f32::NEG_INFINITY);
         let reason = match count {
             0 => "the model gives no scores",
-            1 if self.activation == Some(Activation::Softmax) => {
+            1 if self.scoring.activation == Activation::Softmax => {
                 "the model gives one score, whose softmax is always 1: set activation = \"sigmoid\" instead"
             }
             1 if has_no_limit => {
@@ -104,21 +99,20 @@ impl Classifier {
 
     /// Completes the description of its labels.
     pub(super) fn output(&self, labels: TaskOutput) -> TaskOutput {
-        let scores = match self.activation {
-            Some(Activation::Softmax) => TaskOutput::EXCLUSIVE,
-            Some(Activation::Sigmoid) => TaskOutput::INDEPENDENT,
-            Some(Activation::None) | None if self.gives_logits => TaskOutput::RAW,
-            Some(Activation::None) | None => "",
+        let scores = match self.scoring.activation {
+            Activation::Softmax => TaskOutput::EXCLUSIVE,
+            Activation::Sigmoid => TaskOutput::INDEPENDENT,
+            Activation::None if self.gives_logits => TaskOutput::RAW,
+            Activation::None => "",
         };
         let verdicts = self.judge.as_ref().map(Judge::words).unwrap_or_default();
         TaskOutput { verdicts, scores: scores.to_owned(), ..labels }
     }
 
     pub(super) fn report(&self, output: &Output) -> Report {
-        let activation = self.activation.unwrap_or(Activation::None);
         let mut scores = output.values.clone();
-        activation.apply(&mut scores);
-        Report::Confidence(confidence(&scores, activation))
+        self.scoring.apply(&mut scores);
+        Report::Confidence(confidence(&scores, self.scoring.activation))
     }
 
     /// Learns from the output for a test image. Returns a warning.
@@ -134,7 +128,7 @@ impl Classifier {
 
     /// The reason, where a limit looks like a probability and these scores are logits.
     fn logits_mismatch(&self, limit: Option<f32>, scores: &[f32]) -> Option<String> {
-        let limit = limit.filter(|limit| 0.0 < *limit && *limit < 1.0 && self.activation.is_none())?;
+        let limit = limit.filter(|limit| 0.0 < *limit && *limit < 1.0 && self.is_unstated)?;
         let score = scores.iter().find(|score| !is_probability(**score))?;
         Some(format!(
             "the limit {limit} is compared with raw scores such as {score}: set activation in [predict] to \
@@ -149,7 +143,7 @@ impl Classifier {
         output: &Output,
         labels: &[String],
         options: Options,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Prediction<f32>, String> {
         if output.dims.iter().filter(|dim| **dim > 1).count() > 1 {
             return Err(format!("its output {}", not_scores(&output.dims)));
         }
@@ -158,7 +152,7 @@ impl Classifier {
             return Err(format!("it gave {} scores for {} labels", scores.len(), labels.len()));
         }
         self.check_count(scores.len())?;
-        self.activation.unwrap_or(Activation::None).apply(&mut scores);
+        self.scoring.apply(&mut scores);
         if let Some(at) = scores.iter().position(|score| !score.is_finite()) {
             return Err(format!("its score {at} is {}, which is not a number", scores[at]));
         }
@@ -169,15 +163,15 @@ impl Classifier {
         let count = options.top_k.unwrap_or(self.top_k).max(1) as usize;
         let best = top(&scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
         let verdict = self.judge.as_ref().map(|judge| {
-            judge.word(match self.activation {
-                Some(Activation::Sigmoid) => judge.passes_multi_label(&scores),
-                _ => judge.confirms(best[0], scores[best[0]]),
+            judge.word(match self.scoring.activation {
+                Activation::Sigmoid => judge.passes_multi_label(&scores),
+                Activation::Softmax | Activation::None => judge.confirms(best[0], scores[best[0]]),
             })
         });
         let threshold = options.threshold.or(self.threshold).unwrap_or(f32::NEG_INFINITY);
         let listed = best.into_iter().filter(|index| threshold <= scores[*index]);
         let labels = listed.map(|index| Label::new(labels, index, scores[index])).collect();
-        Ok(to_json(&Response { labels, verdict }))
+        Ok(Prediction { labels: Some(labels), verdict, ..Prediction::default() })
     }
 }
 
@@ -194,7 +188,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::predict::response::parsed;
+    use crate::predict::parsed;
 
     fn labels(count: usize) -> Vec<String> {
         ["good", "scratch", "dent"].into_iter().take(count).map(str::to_owned).collect()
@@ -202,7 +196,7 @@ mod tests {
 
     fn classifier(settings: &str, shape: &[i64], labels: &[String]) -> Result<Classifier, SettingError> {
         let spec = TensorSpec { name: "y".to_owned(), datatype: Datatype::Fp32, shape: shape.to_vec() };
-        Classifier::new(&toml::from_str(settings).unwrap(), &spec, labels)
+        Classifier::new(&toml::from_str(settings).unwrap(), &spec, None, labels)
     }
 
     fn response(settings: &str, scores: &[f32], options: Options) -> Value {
@@ -241,6 +235,41 @@ mod tests {
         assert_eq!(verdict(settings, &[4.0, -2.0, 1.0]), "NOK");
         assert_eq!(verdict(settings, &[-6.0]), "NOK", "nothing says that it is good");
         assert_eq!(verdict("activation = 'sigmoid'\nverdict.ok = []", &[-1.0, -2.0]), "OK");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn result_does_not_depend_on_who_applies_the_activation(
+            logits in proptest::collection::vec(-9.0_f32..9.0, 2..=3), is_sigmoid: bool, stated in 0..3_usize,
+        ) {
+            let (name, graph) =
+                if is_sigmoid { ("sigmoid", FinalActivation::Sigmoid) } else { ("softmax", FinalActivation::Softmax) };
+            let sum: f32 = logits.iter().map(|logit| logit.exp()).sum();
+            let probability = |logit: &f32| logit.exp() / if is_sigmoid { 1.0 + logit.exp() } else { sum };
+            let (labels, count) = (labels(logits.len()), logits.len() as u64);
+            let spec = TensorSpec { name: "y".to_owned(), datatype: Datatype::Fp32, shape: vec![1, -1] };
+            let decode = |keys: &str, graph, values: &[f32]| {
+                let settings = toml::from_str(&format!("{keys}\nverdict.ok = ['good']")).unwrap();
+                let classifier = Classifier::new(&settings, &spec, graph, &labels).unwrap();
+                classifier.decode(&Output::of(&[1, count], values), &labels, Options::default()).unwrap()
+            };
+            let own = format!("activation = '{name}'");
+            let outside = decode(&own, None, &logits);
+            let keys = ["", "activation = 'none'", &own][stated];
+            let inside = decode(keys, Some(graph), &Vec::from_iter(logits.iter().map(probability)));
+            assert_eq!(inside.verdict, outside.verdict);
+            for (one, other) in inside.labels.unwrap().iter().zip(outside.labels.unwrap()) {
+                assert!((one.score - other.score).abs() < 1e-5);
+            }
+        }
+    }
+
+    #[test]
+    fn activation_that_contradicts_the_graph_is_rejected() {
+        let spec = TensorSpec { name: "y".to_owned(), datatype: Datatype::Fp32, shape: vec![1, 2] };
+        let settings = toml::from_str("activation = 'softmax'").unwrap();
+        let error = Classifier::new(&settings, &spec, Some(FinalActivation::Sigmoid), &[]).unwrap_err();
+        assert!(error.reason.contains("ends with a sigmoid"), "{error:?}");
     }
 
     #[test]

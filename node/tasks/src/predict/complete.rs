@@ -31,6 +31,7 @@ pub(super) fn complete(
     model: ModelContext<'_>,
     origins: &mut Origins,
 ) -> Result<(), SettingError> {
+    let is_activation_written = settings.activation.is_some();
     let (mean, std) = (settings.mean.clone(), settings.std.clone());
     for mut source in sources::read(settings, model)? {
         if settings.boxes.is_some_and(BoxForm::is_yolo)
@@ -58,6 +59,9 @@ pub(super) fn complete(
     image_metadata::fill(settings, model, origins)?;
     find_classes(settings, model, origins);
     find_masks(settings, model, origins);
+    if !is_activation_written {
+        find_activation(settings, model, origins);
+    }
     validate(settings)?;
     settings.warnings = sources::lookalike_warnings(settings, model);
     input_defaults(settings, Input::new(settings, model)?, origins);
@@ -136,6 +140,22 @@ fn find_classes(settings: &mut Predict, model: ModelContext<'_>, origins: &mut O
     {
         settings.labels.clone_from(&classes.names);
         origins.record("predict.labels", GRAPH);
+    }
+}
+
+/// The activation that the graph ends with replaces the one that its exporter's files, or a DETR's default, suggest.
+fn find_activation(settings: &mut Predict, model: ModelContext<'_>, origins: &mut Origins) {
+    let scores = match settings.boxes {
+        Some(BoxForm::Detr) => &settings.scores_output,
+        None if settings.activation.is_some_and(|activation| activation != Activation::None) => {
+            &settings.output
+        }
+        _ => return,
+    };
+    let output = model.output(scores.as_deref(), "predict.output").ok();
+    if let Some(activation) = Activation::of_graph(output.and_then(|output| model.activation(output))) {
+        settings.activation = Some(activation);
+        origins.record("predict.activation", GRAPH);
     }
 }
 

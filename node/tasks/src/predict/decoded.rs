@@ -3,9 +3,10 @@
 use std::{borrow::Cow, fmt, sync::Arc};
 
 use bytes::Bytes;
-use lineside_wire::{Datatype, image_check::Measures};
+use lineside_wire::{Datatype, doubt::Doubt, image_check::Measures};
 
 use super::{
+    blank::Blank,
     bmp,
     depth::{Deep, SHALLOW},
     geometry::Geometry,
@@ -16,6 +17,10 @@ use super::{
     resample::resample,
     settings::{Channels, Filter, Layout, Resize},
 };
+
+/// Ends the file of a region whose frame was in no doubt: a dark region of a lit frame is no failed light. Decoders ignore
+/// what follows an image.
+const LIT_FRAME: &[u8] = b"lineside: region of a lit frame";
 
 /// The upright pixels of an image file.
 #[derive(Clone)]
@@ -28,6 +33,7 @@ pub struct DecodedImage {
     /// The samples of a 16-bit file, until a depth is chosen.
     deep: Option<Arc<Deep>>,
     omission: Option<&'static str>,
+    is_of_lit_frame: bool,
 }
 
 impl DecodedImage {
@@ -43,7 +49,8 @@ impl DecodedImage {
             Cow::Borrowed(rows) => file.slice_ref(rows),
             Cow::Owned(rows) => rows.into(),
         };
-        Ok(Self { size: [width, height], format, rows, is_bottom_up, deep: deep.map(Arc::new), omission })
+        let (deep, is_of_lit_frame) = (deep.map(Arc::new), file.ends_with(LIT_FRAME));
+        Ok(Self { size: [width, height], format, rows, is_bottom_up, deep, omission, is_of_lit_frame })
     }
 
     /// The image as a model with this `bit_depth` gets it. Only that of a 16-bit file changes.
@@ -67,8 +74,22 @@ impl DecodedImage {
     /// How these pixels may differ from what the file's sender meant.
     #[must_use]
     pub fn warnings(&self) -> Vec<&'static str> {
-        let shallow = self.deep.as_ref().filter(|deep| deep.is_shallow).map(|_| SHALLOW);
-        shallow.into_iter().chain(self.omission).collect()
+        self.is_shallow().then_some(SHALLOW).into_iter().chain(self.omission).collect()
+    }
+
+    /// Why a model may see nothing in the whole frame. `is_meant_dark`: it states 16 bits for a file that uses fewer.
+    pub(super) fn doubt(&self, is_meant_dark: bool) -> Option<Doubt> {
+        if self.is_of_lit_frame {
+            return None;
+        }
+        let (black, whole) = (if is_meant_dark { Blank::PITCH_BLACK } else { Blank::BLACK }, self.whole());
+        let shallow = self.is_shallow().then_some(Doubt::BitDepth);
+        shallow.or_else(|| black.find(&whole)).or_else(|| Blank::WHITE.find(&whole))
+    }
+
+    /// Whether it is of a 16-bit file that seems to hold fewer bits, and no depth was chosen.
+    pub(super) fn is_shallow(&self) -> bool {
+        !self.is_of_lit_frame && self.deep.as_ref().is_some_and(|deep| deep.is_shallow)
     }
 
     /// The warning about a page or channel that was not read. A [`Self::region_file`] lacks it, so its model cannot warn.
@@ -110,12 +131,21 @@ impl DecodedImage {
                 "the region {region:?} is not inside the image of {width} x {height} pixels"
             ));
         }
-        let Some(deep) = &self.deep else { return Ok(bmp::encode(&self.crop(region, false)).into()) };
-        let step = self.format.step();
-        let rows = deep.samples.chunks_exact(width as usize * step).take(bottom as usize).skip(top as usize);
-        let samples =
-            Vec::from_iter(rows.map(|row| &row[left as usize * step..right as usize * step])).concat();
-        encode_deep_png([right - left, bottom - top], step == 1, &samples).map(Bytes::from)
+        let mut file = match &self.deep {
+            None => bmp::encode(&self.crop(region, false)),
+            Some(deep) => {
+                let step = self.format.step();
+                let rows =
+                    deep.samples.chunks_exact(width as usize * step).take(bottom as usize).skip(top as usize);
+                let samples =
+                    Vec::from_iter(rows.map(|row| &row[left as usize * step..right as usize * step]));
+                encode_deep_png([right - left, bottom - top], step == 1, &samples.concat())?
+            }
+        };
+        if self.doubt(false).is_none() {
+            file.extend(LIT_FRAME);
+        }
+        Ok(file.into())
     }
 
     fn whole(&self) -> Raster<'_> {
@@ -164,6 +194,16 @@ mod tests {
             assert_eq!(ours.dimensions(), (5, 4));
             assert_eq!(ours.to_rgb8(), load_from_memory(&file).unwrap().crop_imm(2, 1, 5, 4).to_rgb8());
             assert!(image.region_file([2, 1, 10, 5]).unwrap_err().contains("9 x 7 pixels"));
+        }
+    }
+
+    #[test]
+    fn a_black_region_is_in_doubt_only_if_its_frame_is() {
+        for (level, expected) in [(200, None), (0, Some(Doubt::Black))] {
+            let pixels = [[0; 8 * 16], [level; 8 * 16]].concat();
+            let frame = DecodedImage::decode(encode([16, 16], 1, &pixels, false).into()).unwrap();
+            let region = DecodedImage::decode(frame.region_file([0, 0, 8, 8]).unwrap()).unwrap();
+            assert_eq!(region.doubt(false), expected);
         }
     }
 

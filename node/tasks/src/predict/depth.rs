@@ -1,14 +1,14 @@
 //! Reduces the samples of a 16-bit file to the 8 bits that a model gets. Pure.
 //!
 //! Cameras save 10, 12 or 14 bits in the low bits of such a file. One image cannot tell that from a dark part, so only
-//! the model's `bit_depth` changes how a file is read. What the file suggests gives a warning.
+//! the model's `bit_depth` changes how a file is read. What the file suggests is a doubt.
 
 use std::ops::RangeInclusive;
 
 /// The values of `bit_depth`.
 pub const BIT_DEPTHS: RangeInclusive<u8> = 8..=16;
 
-/// The warning for a model without `bit_depth`. It names no depth, since a dark part would give a wrong one.
+/// The warning for a model without `bit_depth` that has its own standard for a dark image. It names no depth, since a dark part would give a wrong one.
 pub(super) const SHALLOW: &str = "the 16-bit file seems to hold fewer bits, so the model gets a dark image: \
     set bit_depth in [predict] to the camera's bits, such as 10, 12, 14 or 16";
 

@@ -3,24 +3,26 @@
 mod entry;
 
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::TaskOutput;
-use serde::Serialize;
+use lineside_wire::{TaskOutput, prediction::Prediction};
 
-use self::entry::{Entry, Shape};
+use self::entry::{Shape, detection};
 use super::{
     ANSWERS_MAX, Options, Output,
     boxes::{self, DetectedBox, ScoreFilter},
     detr,
     geometry::Placement,
     masks::Prototypes,
-    response::{Label, to_json},
     rotated,
     settings::{BoxForm, Coordinates, Predict},
     slots::{SET_BACKGROUND, Slots},
     verdict::Judge,
     yolo::{ExpectedOutput, Rows},
 };
-use crate::{fitting::ModelContext, report::Report, scores::Activation};
+use crate::{
+    fitting::ModelContext,
+    report::Report,
+    scores::{Activation, Scoring},
+};
 
 /// The defaults of `threshold`, `nms` and `max_boxes`.
 pub(super) const THRESHOLD: f32 = 0.25;
@@ -52,9 +54,9 @@ enum Format {
     /// One output of boxes, then the prototypes of masks if there are any.
     Yolo(ExpectedOutput),
     /// Corners, scores, and the indices of labels if there are three.
-    Corners,
+    Corners { is_y_first: bool },
     /// Boxes and logits.
-    Detr(Activation),
+    Detr(Scoring),
 }
 
 /// The boxes of one run, in pixels of the input, before suppression.
@@ -62,15 +64,6 @@ struct Candidates<'a> {
     boxes: Vec<DetectedBox>,
     rows: Option<Rows<'a>>,
     prototypes: Option<Prototypes<'a>>,
-}
-
-#[derive(Serialize)]
-struct Response<'a> {
-    boxes: Vec<Entry<'a>>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    truncated: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    verdict: Option<&'a str>,
 }
 
 impl Detector {
@@ -126,7 +119,7 @@ impl Detector {
 
     /// Whether these outputs have a score for each class, and the settings do not say which has which label.
     pub(super) fn is_ambiguous(&self, outputs: &[Output]) -> bool {
-        let (Format::Corners | Format::Detr(_), [boxes, scores]) = (self.format, outputs) else {
+        let (Format::Corners { .. } | Format::Detr(_), [boxes, scores]) = (self.format, outputs) else {
             return false;
         };
         scores
@@ -144,7 +137,7 @@ impl Detector {
         labels: &[String],
         placement: &Placement,
         options: Options,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Prediction<f32>, String> {
         let listed_min = options.threshold.unwrap_or(self.threshold);
         let judged_min = self.judge.as_ref().map_or(self.threshold, |judge| judge.score_min);
         let is_ambiguous = self.is_ambiguous(outputs);
@@ -186,16 +179,15 @@ impl Detector {
         let mut boxes = Vec::with_capacity(kept.len());
         let mut points = 0;
         for one in kept {
-            let label = Label::new(labels, one.index, one.score);
-            let Some(entry) = Entry::new(self, &found, &one, label, placement) else { continue };
-            points += entry.points();
+            let Some(entry) = detection(self, &found, &one, labels, placement) else { continue };
+            points += entry.polygons.iter().map(Vec::len).sum::<usize>() + entry.keypoints.len();
             if POINTS_MAX < points {
                 truncated = true;
                 break;
             }
             boxes.push(entry);
         }
-        Ok(to_json(&Response { boxes, truncated, verdict }))
+        Ok(Prediction { boxes: Some(boxes), truncated, verdict, ..Prediction::default() })
     }
 
     /// The scores within a band of the boxes that survive suppression, whatever the thresholds.
@@ -233,11 +225,15 @@ impl Detector {
     ) -> Result<Candidates<'a>, String> {
         let filter = ScoreFilter { threshold, expects_probabilities: self.expects_probabilities };
         let (mut boxes, rows, prototypes) = match self.format {
-            Format::Corners => {
-                (boxes::corners(&outputs[0], &outputs[1], outputs.get(2), self.slots, filter)?, None, None)
+            Format::Corners { is_y_first } => {
+                let mut found = boxes::corners(&outputs[0], &outputs[1], outputs.get(2), self.slots, filter)?;
+                for one in found.iter_mut().filter(|_| is_y_first) {
+                    one.corners = boxes::both_corners(one.corners, |[y, x]| [x, y]);
+                }
+                (found, None, None)
             }
-            Format::Detr(activation) => {
-                (detr::boxes(&outputs[0], &outputs[1], activation, self.slots, filter)?, None, None)
+            Format::Detr(scoring) => {
+                (detr::boxes(&outputs[0], &outputs[1], scoring, self.slots, filter)?, None, None)
             }
             Format::Yolo(expected) => {
                 let prototypes = outputs.get(1).map(Prototypes::new).transpose()?;
@@ -312,7 +308,7 @@ fn separate_outputs(
 ) -> Result<(Format, Vec<usize>), SettingError> {
     let required = |name: &Option<String>, key| match name {
         Some(name) => model.output(Some(name), key),
-        None => Err(SettingError::new(key, "is missing: boxes = \"xyxy\" and \"detr\" need it")),
+        None => Err(SettingError::new(key, "is missing: boxes = \"xyxy\", \"yxyx\" and \"detr\" need it")),
     };
     let mut outputs = vec![
         required(&settings.boxes_output, "predict.boxes_output")?,
@@ -321,13 +317,15 @@ fn separate_outputs(
     if settings.classes_output.is_some() {
         outputs.push(required(&settings.classes_output, "predict.classes_output")?);
     }
-    if form == BoxForm::Xyxy {
-        return Ok((Format::Corners, outputs));
+    if form != BoxForm::Detr {
+        return Ok((Format::Corners { is_y_first: form == BoxForm::Yxyx }, outputs));
     }
-    let activation = settings.activation.unwrap_or(Activation::Softmax);
+    let scoring =
+        Scoring::new(settings.activation.unwrap_or(Activation::Softmax), model.activation(outputs[1]))
+            .map_err(|reason| SettingError::new("predict.activation", reason))?;
     if let [.., logits @ (0..)] = model.signature.outputs[outputs[1]].shape[..] {
         detr::classes(logits as usize, slots)
             .map_err(|reason| SettingError::new("predict.labels", reason))?;
     }
-    Ok((Format::Detr(activation), outputs))
+    Ok((Format::Detr(scoring), outputs))
 }

@@ -7,7 +7,7 @@ use super::{
     boxes::{DetectedBox, ScoreFilter, best, from_centre},
     slots::Slots,
 };
-use crate::scores::Activation;
+use crate::scores::{Activation, Scoring};
 
 /// The logits of a query that are read.
 ///
@@ -30,7 +30,7 @@ pub(super) fn classes(logits: usize, slots: Slots) -> Result<Range<usize>, Strin
 pub(super) fn boxes(
     boxes: &Output,
     logits: &Output,
-    activation: Activation,
+    scoring: Scoring,
     slots: Slots,
     filter: ScoreFilter,
 ) -> Result<Vec<DetectedBox>, String> {
@@ -49,7 +49,7 @@ pub(super) fn boxes(
     for (row, (scores, sides)) in
         scores.chunks_exact_mut(width).zip(boxes.values.as_chunks::<4>().0).enumerate()
     {
-        activation.apply(scores);
+        scoring.apply(scores);
         let scores = scores[classes.clone()].iter().copied();
         let mut keep = |(index, score): (usize, f32)| {
             if filter.keeps(score)? {
@@ -57,7 +57,7 @@ pub(super) fn boxes(
             }
             Ok::<_, String>(())
         };
-        if activation == Activation::Softmax {
+        if scoring.activation == Activation::Softmax {
             keep(best(scores)?)?;
         } else {
             scores.enumerate().try_for_each(keep)?;
@@ -75,7 +75,8 @@ mod tests {
         let sides = Output::of(&[1, 2, 4], &[0.5; 8]);
         let logits = Output::of(&[1, 2, 3], &[1.0, 6.0, -1.0, -2.0, -2.0, 9.0]);
         let slots = Slots { labels: names, background: (names > 0).then_some(Background::Last) };
-        let found = boxes(&sides, &logits, activation, slots, ScoreFilter::of(0.5))?;
+        let found =
+            boxes(&sides, &logits, Scoring { activation, is_in_graph: false }, slots, ScoreFilter::of(0.5))?;
         Ok(found.iter().map(|found| (found.row, found.index, (found.score * 1000.0).round())).collect())
     }
 

@@ -1,20 +1,15 @@
 //! An image's vector. Pure.
 
-use serde::Serialize;
+use lineside_wire::prediction::Prediction;
 
-use super::{Output, response::to_json, settings::Embedding};
+use super::{Output, settings::Embedding};
 
 /// Longest vector: eight times the widest image encoder's. Anything longer is a flattened feature map.
 const WIDTH_MAX: usize = 65_536;
 
-#[derive(Serialize)]
-struct Response {
-    embedding: Vec<f32>,
-}
-
 /// # Errors
 /// The output does not have the shape that the pooling needs, or is not finite.
-pub(super) fn decode(output: &Output, pooling: Embedding) -> Result<Vec<u8>, String> {
+pub(super) fn decode(output: &Output, pooling: Embedding) -> Result<Prediction<f32>, String> {
     let Output { values, dims } = output;
     let mean = |sum: f64, count: u64| (sum / count as f64) as f32;
     let embedding: Vec<f32> = match (pooling, &dims[..]) {
@@ -42,7 +37,7 @@ pub(super) fn decode(output: &Output, pooling: Embedding) -> Result<Vec<u8>, Str
     if !embedding.iter().all(|value| value.is_finite()) {
         return Err("its vector holds a value that is not a number".to_owned());
     }
-    Ok(to_json(&Response { embedding }))
+    Ok(Prediction { embedding: Some(embedding), ..Prediction::default() })
 }
 
 #[cfg(test)]
@@ -50,7 +45,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::predict::response::parsed;
+    use crate::predict::parsed;
 
     #[test]
     fn each_pooling_reads_its_shape() {

@@ -50,8 +50,7 @@ const ALPHA_SAMPLES: usize = 4096;
 const COMPLAINT_CHARS_MAX: usize = 200;
 
 /// The warnings about what a file has besides its first image's gray or colour. Lines run on such files, so they are read.
-const FURTHER_IMAGE: &str =
-    "the file has several pages or frames, and the model gets only the first: send each as a file of its own";
+const FURTHER_IMAGE: &str = lineside_wire::doubt::Doubt::FurtherImage.message();
 const FURTHER_CHANNEL: &str =
     "the file has transparency or a further channel, which the model does not get: save it as gray or RGB";
 

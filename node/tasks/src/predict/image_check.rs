@@ -4,7 +4,7 @@ use lineside_node_repository::settings::SettingError;
 use lineside_wire::image_check::{ImageLimits, ImageReport, Measures};
 use serde::Deserialize;
 
-use super::{Predict, measure::measure, raster::Raster, response::to_json};
+use super::{Predict, measure::measure, raster::Raster};
 
 /// The section. `rows.rs` documents each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
@@ -19,8 +19,6 @@ pub(crate) struct ImageCheckSettings {
 #[derive(Debug)]
 pub(super) struct ImageCheck {
     pub(super) limits: ImageLimits,
-    /// The model's verdict for a good part, if it gives one.
-    pass: Option<String>,
 }
 
 impl ImageCheck {
@@ -47,31 +45,10 @@ impl ImageCheck {
             let reason = "has no limit, so every image would pass: `lineside models limits` finds some";
             return Err(SettingError::new("predict.image_check", reason));
         }
-        Ok(Some(Self { limits, pass: settings.verdict.as_ref().map(|verdict| verdict.pass.clone()) }))
+        Ok(Some(Self { limits }))
     }
 
     pub(super) fn check(&self, image: &Raster<'_>) -> ImageReport {
         self.limits.check(measure(image))
     }
-
-    /// # Errors
-    /// The `prediction` passes a part whose image has failed. A defect that was found counts in any image.
-    pub(super) fn enforce(&self, report: &ImageReport, prediction: &[u8]) -> Result<(), String> {
-        #[derive(Deserialize)]
-        struct Judged {
-            verdict: Option<String>,
-        }
-
-        let Some(failure) = report.failure().filter(|_| self.pass.is_some()) else { return Ok(()) };
-        match serde_json::from_slice(prediction) {
-            Ok(Judged { verdict }) if verdict != self.pass => Ok(()),
-            Ok(_) | Err(_) => Err(failure),
-        }
-    }
-}
-
-/// Adds the report to the JSON object of a prediction, which has at least one field.
-pub(super) fn append(prediction: &mut Vec<u8>, report: &ImageReport) {
-    prediction.pop();
-    prediction.extend([&b",\"image_check\":"[..], &to_json(report), b"}"].concat());
 }

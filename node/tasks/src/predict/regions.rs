@@ -9,14 +9,13 @@
 use std::{any::Any, sync::Arc};
 
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::{Limits, Tensor, image_check::ImageReport};
+use lineside_wire::{Limits, Tensor, doubt::Doubts, image_check::ImageReport, prediction::Prediction};
 
 use super::{
     DecodedImage, Options, Output, Predictor,
     geometry::Placement,
-    image_check, numbers, predictions,
+    numbers, predictions,
     resample::{THREAD_BYTES_MIN, bytes_read, in_parallel},
-    response::append_warnings,
 };
 use crate::{
     context::TaskContext,
@@ -82,7 +81,7 @@ impl Predictor {
         for [left, top, right, bottom] in &all.regions {
             self.taught.check_view([right - left, bottom - top]).map_err(TaskError::Sent)?;
         }
-        let image = turn.prepare(|| all.image.at_depth(self.bit_depth)).map_err(TaskError::Sent)?;
+        let (image, mut warnings) = turn.prepare(|| self.frame(&all.image, true))?;
         let mut batch_size =
             if self.input.has_rows && turn.has_independent_rows { all.batch_size } else { 1 };
         let mut documents = Vec::with_capacity(all.regions.len());
@@ -101,17 +100,15 @@ impl Predictor {
                 continue;
             };
             for ((region, crop), outputs) in group.iter().zip(&crops).zip(&outputs) {
-                let document = turn.finish(|| self.decode(outputs, &crop.placement, Options::default()));
-                let mut document = document
+                // The pipeline decides what they mean, since another step may fail the part. The warnings are about the
+                // whole image, so only the first region has them.
+                let doubts = Doubts { image_check: crop.checked, warnings: std::mem::take(&mut warnings) };
+                let document = turn
+                    .finish(|| {
+                        let prediction = self.decode(outputs, &crop.placement, Options::default());
+                        prediction.map(|prediction| Prediction { doubts, ..prediction }.to_json())
+                    })
                     .map_err(|reason| TaskError::Outputs(format!("for the region {region:?}, {reason}")))?;
-                // The pipeline decides what a failed check means, since another step may fail the part.
-                if let Some(report) = &crop.checked {
-                    image_check::append(&mut document, report);
-                }
-                // They are about the whole image.
-                if documents.is_empty() {
-                    append_warnings(&mut document, &image.warnings());
-                }
                 bytes += (size_of::<u32>() + document.len()) as u64;
                 if u64::from(max) < bytes {
                     return Err(RunError::TooLarge { bytes, max }.into());

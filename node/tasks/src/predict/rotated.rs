@@ -1,7 +1,5 @@
 //! Rotated boxes: their corners, and their suppression by ProbIoU. Pure.
 
-use serde::Serialize;
-
 use super::boxes::{DetectedBox, by_score};
 use crate::scores::top;
 
@@ -11,7 +9,7 @@ pub(super) const CANDIDATES_MAX: usize = 10_000;
 /// Keeps divisions and logarithms finite for boxes without an area.
 const EPSILON: f64 = 1e-7;
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct RotatedBox {
     pub(super) center: [f32; 2],
     pub(super) size: [f32; 2],

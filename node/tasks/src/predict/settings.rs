@@ -225,6 +225,8 @@ pub(crate) enum BoxForm {
     End2End,
     /// Separate outputs: corners, scores, indices of labels.
     Xyxy,
+    /// The same in TensorFlow's order: top, left, bottom, right.
+    Yxyx,
     /// Separate outputs: centre, width and height `[1, n, 4]`, and logits `[1, n, labels]`.
     Detr,
     /// Centre, width, height, score, index of the label: `[1, n, 6]`.
@@ -237,7 +239,7 @@ impl BoxForm {
     }
 
     pub(super) const fn has_separate_outputs(self) -> bool {
-        matches!(self, Self::Xyxy | Self::Detr)
+        matches!(self, Self::Xyxy | Self::Yxyx | Self::Detr)
     }
 }
 

@@ -95,12 +95,12 @@ fn scores(settings: &Predict) -> Vec<Condition> {
 }
 
 fn boxes(settings: &Predict) -> Vec<Condition> {
-    const SEPARATE: &str = "with boxes = \"xyxy\" or \"detr\"";
+    const SEPARATE: &str = "with boxes = \"xyxy\", \"yxyx\" or \"detr\"";
     const YOLO: &str = "with the boxes of a YOLO";
     let boxes = settings.boxes.is_some();
     let separate = settings.boxes.is_some_and(BoxForm::has_separate_outputs);
     let yolo = settings.boxes.is_some_and(BoxForm::is_yolo);
-    let has_classes = settings.boxes == Some(BoxForm::Xyxy) || settings.is_anomaly();
+    let has_classes = matches!(settings.boxes, Some(BoxForm::Xyxy | BoxForm::Yxyx)) || settings.is_anomaly();
     let (masks, keypoints) = (settings.masks_output.is_some(), settings.keypoints.is_some());
     vec![
         ("predict.nms", settings.nms.is_some(), boxes, "with boxes"),
@@ -112,7 +112,7 @@ fn boxes(settings: &Predict) -> Vec<Condition> {
             "predict.classes_output",
             settings.classes_output.is_some(),
             has_classes,
-            "with boxes = \"xyxy\" or anomaly",
+            "with boxes = \"xyxy\", \"yxyx\" or anomaly",
         ),
         ("predict.background", settings.background.is_some(), separate, SEPARATE),
         (
@@ -121,7 +121,12 @@ fn boxes(settings: &Predict) -> Vec<Condition> {
             settings.classes_output.is_none(),
             "without classes_output: if its indices count from 1, begin labels with a placeholder",
         ),
-        ("predict.output", settings.output.is_some(), !separate, "without boxes = \"xyxy\" or \"detr\""),
+        (
+            "predict.output",
+            settings.output.is_some(),
+            !separate,
+            "without boxes = \"xyxy\", \"yxyx\" or \"detr\"",
+        ),
         ("predict.masks_output", masks, yolo, YOLO),
         ("predict.polygons", settings.polygons.is_some(), masks, "with masks_output"),
         ("predict.keypoints", keypoints, yolo && !masks, "with the boxes of a YOLO that has no masks"),

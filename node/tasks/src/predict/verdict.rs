@@ -39,8 +39,8 @@ impl Judge {
         vec![self.pass.clone(), self.fail.clone()]
     }
 
-    pub(super) fn word(&self, passes: bool) -> &str {
-        if passes { &self.pass } else { &self.fail }
+    pub(super) fn word(&self, passes: bool) -> String {
+        if passes { &self.pass } else { &self.fail }.clone()
     }
 
     /// Whether a label of this score shows that the part is good.

@@ -151,7 +151,7 @@ impl ExpectedOutput {
             BoxForm::YoloV8 => &[BoxNumbers::Scores],
             BoxForm::YoloV5 | BoxForm::YoloV7 => &[BoxNumbers::Objectness],
             BoxForm::End2End | BoxForm::RtDetr => &[BoxNumbers::Finished],
-            BoxForm::Xyxy | BoxForm::Detr => &[],
+            BoxForm::Xyxy | BoxForm::Yxyx | BoxForm::Detr => &[],
         }
     }
 

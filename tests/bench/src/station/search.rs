@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use lineside_lab::Http;
 use lineside_records::{
-    Correction, Details, Filter, Member, NewRecord, Prediction, Search, Settings, Store, Verdict,
+    Correction, Details, Filter, Member, NewRecord, PredictionJson, Search, Settings, Store, Verdict,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
@@ -139,7 +139,8 @@ pub(super) fn record(index: u64, count: u64, random: &mut StdRng) -> NewRecord {
         part: Some(if station.is_multiple_of(2) { "0".to_owned() } else { format!("P{index}") }),
         version: Some((1 + index * 20 / count).to_string()),
         verdict,
-        prediction: Prediction::parse(json!({"labels": labels, "verdict": verdict}).to_string().into()).ok(),
+        prediction: PredictionJson::parse(json!({"labels": labels, "verdict": verdict}).to_string().into())
+            .ok(),
         // A search reads no image file, so a few small ones will do.
         image: random.random_ratio(1, 50).then(|| vec![0; 100].into()),
         ..NewRecord::default()

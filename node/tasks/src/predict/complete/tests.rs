@@ -12,8 +12,7 @@ use super::*;
 use crate::{
     kind::TaskKind as _,
     predict::{
-        Options, Output, Predictor,
-        response::parsed,
+        Options, Output, Predictor, parsed,
         settings::{Channels, CropRounding, Embedding, Filter},
     },
 };
@@ -96,7 +95,11 @@ impl Export {
     }
 
     /// For an image of 128 x 64.
-    fn respond(&self, written: &str, outputs: &[Output]) -> Result<Vec<u8>, String> {
+    fn respond(
+        &self,
+        written: &str,
+        outputs: &[Output],
+    ) -> Result<lineside_wire::prediction::Prediction<f32>, String> {
         let predictor = self.load(written).unwrap().2;
         predictor.decode(outputs, &predictor.input.geometry.place([128, 64]), Options::default())
     }

@@ -48,8 +48,7 @@ pub(in crate::predict) fn lookalike_warnings(
     const DEIM: &str = "its pixels are not normalised, which suits RT-DETR and D-FINE. DEIMv2 S to X have the same \
         tensors, and need mean = [0.485, 0.456, 0.406] and std = [0.229, 0.224, 0.225] in [predict]. For the others, \
         mean = [0] ends this warning";
-    const YOLO_V7: &str = "with one class, YOLOv5 and YOLOv7 have the same shape, and a YOLOv7's scores would be too \
-        low: name the model's format with boxes in [predict], such as \"yolov5\" or \"yolov7\"";
+    const YOLO_V7: &str = lineside_wire::doubt::Doubt::GuessedLayout.message();
     let Signature { inputs, outputs } = model.signature;
     let takes_floats = inputs.iter().all(|spec| spec.datatype != Datatype::Uint8);
     let may_be_deim =

@@ -155,7 +155,15 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
         match rest.next()? {
             '\\' => match rest.next()? {
                 letter @ ('\\' | '\'' | '"') => name.push(letter),
-                // Other letters are escaped only where no printer has them.
+                't' => name.push('\t'),
+                'n' => name.push('\n'),
+                'r' => name.push('\r'),
+                // Python escapes every space but the plain one.
+                kind @ ('x' | 'u' | 'U') => {
+                    let count = [('x', 2), ('u', 4)].into_iter().find(|it| it.0 == kind).map_or(8, |it| it.1);
+                    let digits: String = rest.by_ref().take(count).collect();
+                    name.push(char::from_u32(u32::from_str_radix(&digits, 16).ok()?)?);
+                }
                 other => name.extend(['\\', other]),
             },
             letter if letter == quote => return Some((name, rest.as_str())),
@@ -172,6 +180,7 @@ mod tests {
     fn names_are_read_as_python_shows_them() {
         assert_eq!(names(r#"{1: "driver's", 0: 'a, 7: b'}"#).unwrap(), ["a, 7: b", "driver's"]);
         assert_eq!(names(r"['Riß', 'a\\b\'']").unwrap(), ["Riß", "a\\b'"]);
+        assert_eq!(names(r"['a\xa0b', 'c\u3000d\t']").unwrap(), ["a\u{a0}b", "c\u{3000}d\t"]);
         for none in ["", "{}", "person", "{1: 'a'}", "{0: 'a", "{x: 'a', 5: 'b'}"] {
             assert_eq!(names(none), None, "{none}");
         }

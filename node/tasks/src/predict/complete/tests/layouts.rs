@@ -41,7 +41,7 @@ fn settings(keys: &str, count: usize, class: usize) -> String {
 }
 
 #[track_caller]
-fn assert_found(response: Result<Vec<u8>, String>, class: usize) {
+fn assert_found(response: Result<lineside_wire::prediction::Prediction<f32>, String>, class: usize) {
     let mut response = parsed(response);
     let score = response["boxes"][0]["score"].take().as_f64().unwrap();
     assert!((score - f64::from(SCORE)).abs() < 0.001, "{score}");
@@ -91,6 +91,14 @@ fn spare_score_never_passes_a_defect() {
         }
         assert_eq!(export.load(&stated).unwrap().2.unknown_setting(), None);
     }
+}
+
+#[test]
+fn tensorflows_order_gives_the_same_box() {
+    let [left, top, right, bottom] = CORNERS;
+    let outputs = [padded(&[&[top, left, bottom, right]], 0.0), padded(&[&one_hot(2, 1, [0.0, SCORE])], 0.0)];
+    let keys = settings(&XYXY.replace("xyxy", "yxyx"), 2, 1);
+    assert_found(export(&["b", "s"], &outputs).respond(&keys, &outputs), 1);
 }
 
 #[test]
