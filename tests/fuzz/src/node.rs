@@ -16,7 +16,7 @@ pub fn table(bytes: &[u8]) {
     lineside_node::fuzzing::table(bytes);
 }
 
-/// A BMP file in a request, whose rows are read in place.
+/// An image file in a request: a BMP whose rows are read in place, or the structure of another format.
 pub fn bmp(bytes: &[u8]) {
     lineside_node::fuzzing::bmp(bytes);
 }

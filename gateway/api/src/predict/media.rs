@@ -71,6 +71,11 @@ fn check_image(media: &str, body: &[u8]) -> Result<Media<'static>, Rejection> {
         let text = "there is no image: the body is empty; send the bytes of a JPEG, PNG, BMP or TIFF file";
         return Err(Rejection::bad_request(text));
     }
+    if body.get(4..8) == Some(b"ftyp") && !is_image(body) {
+        return Err(unsupported(
+            "the file is HEIC, AVIF or a video, which is not read: save it as JPEG or PNG",
+        ));
+    }
     if !is_image(body) {
         return Err(unsupported(
             "the bytes do not begin like a JPEG, PNG, BMP or TIFF file: send the file as it is, for example \

@@ -21,6 +21,9 @@ pub(super) const PREVIEWS_MAX: usize = 16;
 /// The value of `PlanarConfiguration` for a plane for each channel.
 const PLANAR: u64 = 2;
 
+/// The value of `Compression` for JPEG.
+const JPEG: u64 = 7;
+
 /// The value of `FillOrder` for bytes that begin with their lowest bit.
 const LOWEST_BIT_FIRST: u64 = 2;
 
@@ -75,6 +78,10 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, String> {
     let has_further_image = !is_one_page(&mut decoder).unwrap_or(false);
     let colour = decoder.colortype().map_err(broken)?;
     let tags = &mut decoder.image_ifd();
+    // The decoder would fill in lost data.
+    if number(tags, Tag::Compression) == Some(JPEG) {
+        return Err(unsupported("TIFF", "it has JPEG compression"));
+    }
     // Without this tag they are integers, which the decoder would take for floats.
     if colour.bit_depth() == 32 && number(tags, Tag::SampleFormat).is_none() {
         return Err(unsupported("TIFF", "its samples are 32-bit integers"));

@@ -3,29 +3,28 @@
 //! What a file says of its size is looked at before memory is taken for its pixels, and a file that ends early is
 //! refused: the grey that a decoder fills the rest with would pass for a clean part.
 
-use std::{borrow::Cow, io::Cursor};
+use std::io::Cursor;
 
 use image::{
-    DynamicImage, ExtendedColorType, ImageDecoder, ImageEncoder as _, ImageError, Limits,
+    DynamicImage, ExtendedColorType, ImageBuffer, ImageDecoder, ImageEncoder as _, ImageError, Limits,
     codecs::{
         bmp::BmpDecoder,
-        jpeg::JpegDecoder,
         png::{CompressionType, FilterType, PngDecoder, PngEncoder},
         tiff::TiffDecoder,
     },
+    metadata::Orientation,
 };
 use lineside_node_repository::clipped;
 use lineside_node_runtime::{backend::guarded, run_budget::try_charge};
-use memchr::memmem;
 
 use super::{
     bmp,
-    container::{self, Container, PARTS_MAX, PNG_SIGNATURE, PREVIEWS_MAX, too_many_parts, unsupported},
+    container::{self, Container, PNG_SIGNATURE, unsupported},
     depth::{Deep, Stated},
+    exif,
+    jpeg::{JPEG_START, Jpeg},
     raster::{Format, Raster},
 };
-
-const JPEG_START: &[u8] = b"\xff\xd8\xff";
 
 /// How TIFF and BigTIFF files begin, in both byte orders.
 const TIFF_STARTS: [&[u8]; 4] = [b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
@@ -39,9 +38,6 @@ pub(crate) const IMAGE_SIDE_MAX: u32 = 32_768;
 
 /// Most bytes that a decoder takes for pixels: 50 megapixels of four bytes, and what 16 bits a channel leave of them.
 const DECODED_BYTES_MAX: u64 = 200_000_000;
-
-/// Most bytes of a further JPEG image that are searched for its size.
-const JPEG_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// About how many pixels are searched for transparency, so that the time does not grow with the image.
 const ALPHA_SAMPLES: usize = 4096;
@@ -105,13 +101,14 @@ pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result
     written.map(|()| file).map_err(|error| error.to_string())
 }
 
-/// For the fuzz target: whether these bytes are a BMP file that is read in place. They also go through `container`.
+/// For the fuzz target: whether these bytes are a BMP file that is read in place. They also go through the other parsers.
 ///
 /// # Panics
 /// The general decoder rejects that file, or finds other pixels in it.
 pub fn is_read_in_place(file: &[u8]) -> bool {
     let _either = (
         file.strip_prefix(PNG_SIGNATURE).map(container::png),
+        Jpeg::parse(file).map(|jpeg| jpeg.exif.map(exif::orientation)),
         container::tiff(file),
         container::with_usual_fill_order(file),
     );
@@ -134,21 +131,7 @@ fn decode_file(file: &[u8]) -> Result<Content<'_>, String> {
     let mut limits = Limits::no_limits();
     limits.max_alloc = Some(DECODED_BYTES_MAX);
     if file.starts_with(JPEG_START) {
-        let seen = jpeg_pixels(file)?;
-        let file = with_huffman_tables(file);
-        let mut decoder = JpegDecoder::new(Cursor::new(&*file)).map_err(|error| rejection("JPEG", &error))?;
-        fits(decoder.dimensions(), decoder.total_bytes())?;
-        decoder.set_limits(limits).map_err(|error| rejection("JPEG", &error))?;
-        let (width, height) = decoder.dimensions();
-        // Eight by eight pixels take one bit at the least.
-        let blocks = u64::from(width.div_ceil(8)) * u64::from(height.div_ceil(8));
-        let Some(bytes) = seen.filter(|bytes| blocks / 8 <= *bytes as u64) else {
-            return Err("the JPEG file ends early: a part of it was not sent".to_owned());
-        };
-        // From the pixels on: what looks like a file before them is a thumbnail.
-        let has_further_image =
-            has_further_frame(&file[file.len() - bytes + 1..], u64::from(width) * u64::from(height));
-        pixels("JPEG", decoder, Container { has_further_image, ..Container::default() })
+        jpeg_pixels(&Jpeg::parse(file)?)
     } else if let Some(rest) = file.strip_prefix(PNG_SIGNATURE) {
         // Before the decoder reads on: its first chunk says how large the image is.
         if let Some(size) = png_size(rest) {
@@ -208,18 +191,47 @@ fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), String> {
     Ok(())
 }
 
+/// A small file can have many pixels. Rotating or converting them takes a second copy.
+fn charge(bytes: u64) -> Result<(), &'static str> {
+    try_charge(bytes.saturating_mul(2)).then_some(()).ok_or("the node has no memory to decode the image")
+}
+
+fn orientation(exif: &[u8]) -> Orientation {
+    exif::orientation(exif).and_then(Orientation::from_exif).unwrap_or(Orientation::NoTransforms)
+}
+
+fn jpeg_pixels(jpeg: &Jpeg<'_>) -> Result<Content<'static>, String> {
+    let (width, height) = jpeg.size;
+    let bytes = u64::from(width) * u64::from(height) * if jpeg.is_gray() { 1 } else { 3 };
+    fits(jpeg.size, bytes)?;
+    charge(bytes)?;
+    let samples = jpeg.decode()?;
+    let image = if jpeg.is_gray() {
+        ImageBuffer::from_raw(width, height, samples).map(DynamicImage::ImageLuma8)
+    } else {
+        ImageBuffer::from_raw(width, height, samples).map(DynamicImage::ImageRgb8)
+    };
+    let mut image = image.ok_or("the JPEG file is broken: its pixels do not fill its size")?;
+    image.apply_orientation(orientation(jpeg.exif.unwrap_or_default()));
+    content("JPEG", image, Container { has_further_image: jpeg.has_further_image(), ..Container::default() })
+}
+
 fn pixels(
     kind: &str,
     mut decoder: impl ImageDecoder,
     container: Container,
 ) -> Result<Content<'static>, String> {
-    // A small file can have many pixels. Rotating or converting them takes a second copy.
-    if !try_charge(decoder.total_bytes().saturating_mul(2)) {
-        return Err("the node has no memory to decode the image".to_owned());
-    }
-    let orientation = decoder.orientation().map_err(|error| rejection(kind, &error))?;
+    charge(decoder.total_bytes())?;
+    let orientation = match decoder.exif_metadata() {
+        Ok(Some(exif)) => orientation(&exif),
+        _ => decoder.orientation().map_err(|error| rejection(kind, &error))?,
+    };
     let mut image = DynamicImage::from_decoder(decoder).map_err(|error| rejection(kind, &error))?;
     image.apply_orientation(orientation);
+    content(kind, image, container)
+}
+
+fn content(kind: &str, image: DynamicImage, container: Container) -> Result<Content<'static>, String> {
     if has_clipped_floats(&image) {
         return Err(unsupported(kind, "its floating-point values outside 0 to 1 would be clipped"));
     }
@@ -278,66 +290,11 @@ fn has_transparency(image: &DynamicImage) -> bool {
     values.any(|other| Some(other) != first)
 }
 
-/// Whether another image of at least this area begins in the rest of a JPEG file. Smaller ones are the previews and
-/// gain maps of phones.
-fn has_further_frame(rest: &[u8], area: u64) -> bool {
-    memmem::find_iter(rest, JPEG_START).take(PREVIEWS_MAX).any(|at| {
-        let head = with_huffman_tables(&rest[at..rest.len().min(at + JPEG_HEAD_BYTES_MAX)]);
-        let size = JpegDecoder::new(Cursor::new(&*head)).map(|decoder| decoder.dimensions());
-        size.is_ok_and(|(width, height)| area <= u64::from(width) * u64::from(height))
-    })
-}
-
 /// Width and height out of the first chunk.
 fn png_size(rest: &[u8]) -> Option<(u32, u32)> {
     let number = |at: usize| rest.get(at..at + 4)?.try_into().ok().map(u32::from_be_bytes);
     (rest.get(4..8)? == b"IHDR").then_some(())?;
     Some((number(8)?, number(12)?))
-}
-
-/// How many bytes of pixels a JPEG file has; `None` when the mark of the end does not come after them. In pixels, the
-/// byte 0xff is never followed by it; before, a small preview may have an end of its own.
-///
-/// # Errors
-/// It has more segments before its pixels than any file has.
-fn jpeg_pixels(file: &[u8]) -> Result<Option<usize>, String> {
-    let mut at = 2;
-    for _ in 0..PARTS_MAX {
-        while file.get(at..at + 2) == Some(b"\xff\xff") {
-            at += 1; // Filling.
-        }
-        match file.get(at..at + 4) {
-            Some([0xff, 0xda, ..]) => {
-                // From the back, where the mark is in a whole file.
-                return Ok(file[at..]
-                    .windows(2)
-                    .rposition(|pair| pair == [0xff, 0xd9])
-                    .map(|_| file.len() - at));
-            }
-            Some([0xff, _, high, low]) => at += 2 + usize::from(u16::from_be_bytes([*high, *low])),
-            // The decoder has its own words for this.
-            _ => return Ok(Some(file.len())),
-        }
-    }
-    Err(too_many_parts("JPEG", "segments"))
-}
-
-/// Many cameras leave out the standard tables of ITU-T T.81, annex K. The decoder supplies them after an AVI1 segment.
-fn with_huffman_tables(file: &[u8]) -> Cow<'_, [u8]> {
-    let mut at = 2;
-    loop {
-        at += match file.get(at..at + 4) {
-            Some([0xff, 0xff, ..]) => 1,
-            // The pixels begin.
-            Some([0xff, 0xda, ..]) => {
-                return [&file[..2], b"\xff\xe0\0\x08AVI1\0\0", &file[2..]].concat().into();
-            }
-            Some([0xff, marker, high, low]) if *marker != 0xc4 => {
-                2 + usize::from(u16::from_be_bytes([*high, *low]))
-            }
-            _ => return file.into(),
-        };
-    }
 }
 
 /// The first bytes as a person knows them.
@@ -370,7 +327,7 @@ pub(super) mod tests {
     };
 
     use super::*;
-    use crate::predict::pixels::Image;
+    use crate::predict::{container::PARTS_MAX, pixels::Image};
 
     fn decode(file: &[u8], gray: bool) -> Result<Image, String> {
         super::decode(file, gray).map(|raster| raster.to_image())
@@ -528,7 +485,7 @@ pub(super) mod tests {
         assert_eq!(told(b""), "not a JPEG, PNG, BMP or TIFF: it begins with nothing: it is empty");
         assert_eq!(told(b"hello"), "not a JPEG, PNG, BMP or TIFF: it begins with \"hello\"");
         assert!(told(b"GIF89a\x01\0").ends_with("it begins with 47 49 46 38 39 61 01 00 (GIF)"));
-        assert!(told(b"\xff\xd8\xff").starts_with("the JPEG file is broken"));
+        assert!(told(b"\xff\xd8\xff").starts_with("the JPEG file ends early"));
         assert!(told(b"\x89PNG\r\n\x1a\n").starts_with("the PNG file is broken"));
     }
 
@@ -586,7 +543,7 @@ pub(super) mod tests {
         assert!(decode(&jpeg, false).is_ok());
         let head = jpeg.windows(2).position(|pair| pair == [0xff, 0xc0]).unwrap();
         jpeg[head + 5..head + 9].copy_from_slice(&[0x1b, 0x80, 0x1b, 0x80]);
-        assert!(decode(&jpeg, false).unwrap_err().contains("ends early"));
+        assert!(decode(&jpeg, false).unwrap_err().contains("is damaged"));
     }
 
     #[test]
