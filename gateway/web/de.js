@@ -197,6 +197,7 @@ export default {
   row: "Zeile",
   score: "Konfidenz",
   verdict: "Prüfergebnis",
+  unknownCategories: "Unbekannte Kategorien:",
   firstRows: (shown, all) => `Die ersten ${shown} von ${all} Zeilen`,
   shape: "Shape",
   values: "Werte",

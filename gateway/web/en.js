@@ -223,6 +223,7 @@ const en = {
   row: "Row",
   score: "Score",
   verdict: "Verdict",
+  unknownCategories: "Unknown categories:",
   firstRows: (/** @type {string} */ shown, /** @type {string} */ all) => `The first ${shown} of ${all} rows`,
   shape: "shape",
   values: "values",

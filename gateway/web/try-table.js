@@ -10,7 +10,7 @@ import { number, score as scoreText, t } from "./words.js";
 /** Rows of a result that are shown: the page is redrawn every second. */
 const ROWS_MAX = 200;
 
-/** @typedef {{label?: string, index?: number, score?: number, value?: number, values?: number[], verdict?: string}} Row */
+/** @typedef {{label?: string, index?: number, score?: number, value?: number, values?: number[], unknown_categories?: Record<string, string>, verdict?: string}} Row */
 
 /** @param {import("./live.js").Model} model */
 export function table(model) {
@@ -40,12 +40,12 @@ function results(rows) {
   const hasVerdicts = rows.some((row) => row.verdict);
   const heads = [t.row, t.result, hasScores && t.score, hasVerdicts && t.verdict];
   /** @param {Row} row @param {number} at */
-  const line = ({ label, index, score, value, values, verdict = "" }, at) =>
+  const line = ({ label, index, score, value, values, unknown_categories: unknown, verdict = "" }, at) =>
     h(
       "tr",
       null,
       h("th", { scope: "row" }, at + 1),
-      h("td", null, label ?? index ?? (values ?? [value]).join("  ")),
+      h("td", null, label ?? index ?? (values ?? [value]).join("  "), unknown && h("p", { class: "finding" }, t.unknownCategories, " ", JSON.stringify(unknown))),
       hasScores && h("td", null, score !== undefined && scoreText(score)),
       hasVerdicts && h("td", null, toneOf(verdict) ? state(toneOf(verdict), verdict) : verdict),
     );

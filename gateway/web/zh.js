@@ -193,6 +193,7 @@ export default {
   row: "行",
   score: "置信度",
   verdict: "判定",
+  unknownCategories: "未知类别：",
   firstRows: (shown, all) => `共 ${all} 行，显示前 ${shown} 行`,
   shape: "形状",
   values: "数值",

@@ -43,8 +43,8 @@ pub fn read_passphrase(file: &Path) -> Result<Zeroizing<String>, PassphraseFileE
     if bytes.len() > BYTES_MAX {
         return Err(PassphraseFileError::TooLong);
     }
-    let text = lineside_disk::text::decode(std::mem::take(&mut *bytes));
-    let text = Zeroizing::new(text.map_err(|_| PassphraseFileError::NoText)?);
+    let text = lineside_disk::text::decode(&bytes, None);
+    let text = Zeroizing::new(text.map_err(|_| PassphraseFileError::NoText)?.into_owned());
     // Trim less than from a password: a key that was encrypted with this exact text must stay readable.
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(PassphraseFileError::Empty),

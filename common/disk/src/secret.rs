@@ -48,7 +48,7 @@ pub fn read_pem(file: &Path) -> io::Result<Vec<u8>> {
     let missing = || io::Error::new(io::ErrorKind::NotFound, "No such file or directory");
     let bytes = crate::read(file, PEM_BYTES_MAX)?.ok_or_else(missing)?;
     // The comments between the blocks may be in any encoding.
-    Ok(text::read(bytes.clone()).map_or(bytes, String::into_bytes))
+    Ok(text::read(&bytes).map_or(bytes, String::into_bytes))
 }
 
 /// Whether a file exists and holds nothing but a byte order mark and white space.

@@ -1,89 +1,68 @@
-//! Decodes text files that people edit: settings, labels, tokenizers.
+//! Decodes text: by its byte order mark, else by its declared charset, else as UTF-8. Nothing is guessed.
 //!
 //! Notepad adds a byte order mark to UTF-8, PowerShell and spreadsheets write UTF-16, and line endings vary. [`read`]
-//! returns the same text for all of these. An encoding that cannot be detected reliably (Windows' "ANSI" differs by
-//! country) is an error that says what to do.
-//!
-//! Test each file parser against all of `variants`.
+//! returns the same text for all of these. Test each file parser against all of `variants`.
 
-use std::string::FromUtf16Error;
+use std::borrow::Cow;
 
-/// Why a file cannot be decoded as text. The message is meant to follow the file's name.
+use encoding_rs::{Encoding, UTF_8};
+
+/// Why bytes cannot be decoded as text. The message is meant to follow the file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
     /// The file has another encoding.
     #[error(
-        "is not UTF-8: line {line} has the byte 0x{byte:02x}{}; save the file as UTF-8 (in Notepad: Save as, Encoding)",
-        windows_1252_hint(*byte)
+        "is not {expected}: line {line} has an invalid byte; save the file as UTF-8 (in Notepad: Save as, Encoding)"
     )]
     OtherEncoding {
-        /// The line of the invalid byte, counted from 1.
+        /// The encoding that it was decoded with.
+        expected: &'static str,
+        /// The line of the first invalid byte, counted from 1.
         line: usize,
-        /// The first byte that is not valid UTF-8.
-        byte: u8,
     },
     /// The file has NUL bytes: it is UTF-16 without a byte order mark, or binary.
     #[error(
         "contains NUL bytes, so it may be UTF-16: save the file as UTF-8 (in Notepad: Save as, Encoding)"
     )]
     ZeroBytes,
-    /// The file has a UTF-16 byte order mark, but invalid content.
-    #[error(
-        "has a UTF-16 byte order mark but is not valid UTF-16: save the file as UTF-8 (in Notepad: Save as, \
-        Encoding)"
-    )]
-    BrokenUtf16,
-}
-
-/// Names the character that an invalid UTF-8 byte most likely stands for.
-fn windows_1252_hint(byte: u8) -> String {
-    match byte {
-        // In this range, Windows-1252 equals Latin-1.
-        0xa0.. => format!(", which is {:?} in Windows-1252 (\"ANSI\")", char::from(byte)),
-        _ => String::new(),
-    }
+    /// The declared charset is not a label of the WHATWG Encoding Standard.
+    #[error("declares the unknown charset \"{0:.40}\": save the file as UTF-8")]
+    UnknownCharset(String),
 }
 
 /// Decodes a file, removes its byte order mark, and normalises line endings to `\n`.
 ///
 /// # Errors
 /// See [`NotText`].
-pub fn read(bytes: Vec<u8>) -> Result<String, NotText> {
-    let text = decode(bytes)?;
-    if text.contains('\r') { Ok(text.replace("\r\n", "\n").replace('\r', "\n")) } else { Ok(text) }
+pub fn read(bytes: impl AsRef<[u8]>) -> Result<String, NotText> {
+    decode(bytes.as_ref(), None).map(|text| with_line_feeds(text).into_owned())
 }
 
-/// Like [`read`], but preserves line endings.
+/// Like [`read`], but takes the charset that a sender declared, and preserves line endings.
 ///
 /// # Errors
 /// See [`NotText`].
-pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
-    let text = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
+pub fn decode<'a>(bytes: &'a [u8], charset: Option<&str>) -> Result<Cow<'a, str>, NotText> {
+    let declared = match charset.filter(|_| Encoding::for_bom(bytes).is_none()) {
+        Some(label) => Encoding::for_label_no_replacement(label.as_bytes())
+            .ok_or_else(|| NotText::UnknownCharset(label.to_owned()))?,
+        None => UTF_8,
     };
-    if text.contains('\0') { Err(NotText::ZeroBytes) } else { Ok(text) }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
-    let (units, rest) = bytes.as_chunks();
-    let units: Vec<u16> = units.iter().copied().map(unit).collect();
-    let text = String::from_utf16(&units).map_err(|_: FromUtf16Error| NotText::BrokenUtf16)?;
-    if rest.is_empty() { Ok(text) } else { Err(NotText::BrokenUtf16) }
-}
-
-fn utf8(mut bytes: Vec<u8>) -> Result<String, NotText> {
-    if bytes.starts_with(b"\xef\xbb\xbf") {
-        bytes.drain(..3);
+    let (text, encoding, is_malformed) = declared.decode(bytes);
+    let valid = if is_malformed { text.split('\u{fffd}').next().unwrap_or_default() } else { &text };
+    if valid.contains('\0') {
+        Err(NotText::ZeroBytes)
+    } else if is_malformed {
+        Err(NotText::OtherEncoding { expected: encoding.name(), line: 1 + valid.matches('\n').count() })
+    } else {
+        Ok(text)
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
-        let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
-        // `rest` is never empty: it starts with the invalid byte.
-        let byte = rest.first().copied().unwrap_or_default();
-        if valid.contains(&0) { NotText::ZeroBytes } else { NotText::OtherEncoding { line, byte } }
-    })
+}
+
+/// Normalises line endings to `\n`.
+#[must_use]
+pub fn with_line_feeds(text: Cow<'_, str>) -> Cow<'_, str> {
+    if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n").into() } else { text }
 }
 
 /// Returns named, equivalent variants of a text, as Windows programs, spreadsheets and old editors save it. For tests.
@@ -113,7 +92,7 @@ mod tests {
     #[test]
     fn a_text_is_the_same_however_it_was_saved() {
         let clean = "Grün\nrot 🔴\n";
-        assert_eq!(read(clean.as_bytes().to_vec()).as_deref(), Ok(clean));
+        assert_eq!(read(clean).as_deref(), Ok(clean));
         for (variant, bytes) in variants(clean) {
             let text = read(bytes).unwrap_or_else(|error| panic!("{variant}: {error}"));
             assert_eq!(text.trim_end(), clean.trim_end(), "{variant}");
@@ -122,17 +101,25 @@ mod tests {
 
     #[test]
     fn encoding_error_names_the_line_and_the_fix() {
-        let error_of = |bytes: &[u8]| format!("labels.txt {}", read(bytes.to_vec()).unwrap_err());
+        let error_of = |bytes: &[u8]| format!("labels.txt {}", read(bytes).unwrap_err());
         let windows = error_of(b"rot\ngr\xfcn\n");
-        assert!(
-            windows.starts_with("labels.txt is not UTF-8: line 2 has the byte 0xfc, which is 'ü' in"),
-            "{windows}"
-        );
+        assert!(windows.starts_with("labels.txt is not UTF-8: line 2 has an invalid byte"), "{windows}");
         assert!(windows.contains("save the file as UTF-8"), "{windows}");
-        assert!(error_of(b"\x93rot\x94").contains("byte 0x93; save"));
         assert!(error_of(b"r\0o\0t\0").contains("UTF-16"));
         assert!(error_of(b"r\0\xfc\0t\0").contains("UTF-16"));
-        assert!(error_of(b"\xff\xfer\0o").contains("is not valid UTF-16"));
-        assert!(error_of(b"\xff\xfe\0\xd8").contains("is not valid UTF-16"));
+        assert!(error_of(b"\xff\xfer\0o").contains("is not UTF-16LE: line 1"));
+        assert!(error_of(b"\xff\xfe\0\xd8").contains("is not UTF-16LE: line 1"));
+    }
+
+    #[test]
+    fn a_byte_order_mark_precedes_the_declared_charset() {
+        assert_eq!(decode(b"\xcd\xc4", Some("windows-1251")).unwrap(), "НД");
+        assert_eq!(decode(b"\x83\x7e\x83\x8b", Some("Shift_JIS")).unwrap(), "ミル");
+        for charset in ["windows-1251", "utf-8-sig"] {
+            assert_eq!(decode("\u{feff}ü".as_bytes(), Some(charset)).unwrap(), "ü");
+        }
+        let error = |bytes: &[u8], charset| decode(bytes, Some(charset)).unwrap_err().to_string();
+        assert!(error(b"a\n\x83", "shift_jis").starts_with("is not Shift_JIS: line 2"));
+        assert!(error(b"a", "ebcdic").starts_with("declares the unknown charset \"ebcdic\""));
     }
 }

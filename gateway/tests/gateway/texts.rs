@@ -46,7 +46,7 @@ async fn a_body_means_the_same_in_whichever_way_its_text_was_saved() {
         let rejected = caller.post(path, ansi).await.text();
         // Ignored fields are not checked for their encoding.
         let is_ignored = path == "/v2/repository/index";
-        assert!(is_ignored || rejected.contains("Windows-1252"), "{path}: {rejected}");
+        assert!(is_ignored || rejected.contains("is not UTF-8"), "{path}: {rejected}");
     }
 }
 

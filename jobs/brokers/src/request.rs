@@ -162,9 +162,9 @@ pub(crate) fn read(
     // Files that people save may have a byte order mark, or be UTF-16.
     let body = match body.first() {
         Some(b'{') => body,
-        _ => match text::decode(body.to_vec()) {
+        _ => match text::decode(&body, None).map(String::from) {
             Ok(text) => text.into(),
-            // Spreadsheets save CSV in a code page: the node reads it, or names the cause.
+            // The node names the line and the remedy for its kind of input.
             Err(NotText::OtherEncoding { .. }) if takes_text => return Ok(predict(&[AUTO_ROUTE], body)),
             Err(error) => return Err(InvalidMessage::Unknown(format!("it {error}"))),
         },

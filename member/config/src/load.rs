@@ -245,7 +245,7 @@ struct Loader {
 
 impl Loader {
     fn file(&mut self, file: &Path, bytes: &[u8], layer: Layer) {
-        let text = match text::read(bytes.to_vec()) {
+        let text = match text::read(bytes) {
             Ok(text) => text,
             Err(error) => {
                 let reason = format!("it {error}");

@@ -44,7 +44,7 @@ fn text_encoding_changes_neither_settings_nor_line_numbers() {
     }
     let ansi: Vec<u8> = text.chars().map(|c| c as u8).collect();
     let why = Settings::load_file(Path::new("line.toml"), &ansi).unwrap_err().mistakes[0].why();
-    assert!(why.contains("line 1") && why.contains("Windows-1252") && why.contains("save the file"), "{why}");
+    assert!(why.contains("line 1") && why.contains("not UTF-8") && why.contains("save the file"), "{why}");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_file_means_the_same_however_it_was_saved() {
         assert_eq!(load(&bytes).ok().as_ref(), Some(&expected), "{variant}");
     }
     let message = load(b"# Pr\xfcfstand").expect_err("not UTF-8").mistakes[0].why();
-    assert!(message.contains("line 1 has the byte 0xfc"), "{message}");
+    assert!(message.contains("line 1 has an invalid byte"), "{message}");
 }
 
 #[test]

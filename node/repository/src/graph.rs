@@ -3,6 +3,7 @@
 //! Values are identified by the hash of their name.
 
 pub(crate) mod activation;
+pub(crate) mod categories;
 pub(crate) mod labels;
 mod order;
 pub(crate) mod outputs;
@@ -70,6 +71,8 @@ pub(crate) struct Operation {
     pub(crate) value: Option<Literal>,
     /// The classes of a classifier or a ZipMap.
     pub(crate) classes: Labels,
+    /// The keys of an encoder.
+    pub(crate) categories: Labels,
     pub(crate) has_subgraph: bool,
 }
 
@@ -123,7 +126,8 @@ impl Graph {
             + size_of_val(&inputs[..])
             + VALUE_BYTES * (outputs.len() + usize::from(operation.value.is_some()))
             + attributes.iter().map(|it| ATTRIBUTE_BYTES + it.name.len() + it.text.len()).sum::<usize>()
-            + classes.bytes();
+            + classes.bytes()
+            + operation.categories.bytes();
         if self.reserve(if is_truncated { usize::MAX } else { bytes }) {
             self.operations.push(operation);
         }

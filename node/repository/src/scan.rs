@@ -40,7 +40,7 @@ use crate::{
     digest::Sha256,
     foreign::{Foreign, HEAD_BYTES, is_gguf},
     gguf::{self, GgufFacts},
-    graph::{Operation, outputs, rows},
+    graph::{Operation, categories, outputs, rows},
     layout::MODEL_BYTES_MAX,
     settings::ModelLimits,
 };
@@ -95,11 +95,17 @@ pub struct GraphAnalysis {
     pub row_proof: Result<(), String>,
     /// The properties of each output, by name.
     pub outputs: BTreeMap<String, OutputFacts>,
+    /// The categories that the encoders know, by the name of an input and the index of its column.
+    pub categories: BTreeMap<(String, usize), BTreeSet<String>>,
 }
 
 impl Default for GraphAnalysis {
     fn default() -> Self {
-        Self { row_proof: Err("the graph was not analysed".to_owned()), outputs: BTreeMap::new() }
+        Self {
+            row_proof: Err("the graph was not analysed".to_owned()),
+            outputs: BTreeMap::new(),
+            categories: BTreeMap::new(),
+        }
     }
 }
 
@@ -107,7 +113,11 @@ impl GraphAnalysis {
     fn of(file: &FileContents) -> Self {
         let opset = file.opsets.get("ai.onnx").copied().unwrap_or(0);
         let is_function = |it: &Operation| file.functions.contains_key(&operator(&it.domain, &it.operator));
-        Self { row_proof: rows::prove(&file.graph, opset, is_function), outputs: outputs::facts(&file.graph) }
+        Self {
+            row_proof: rows::prove(&file.graph, opset, is_function),
+            outputs: outputs::facts(&file.graph),
+            categories: categories::find(&file.graph),
+        }
     }
 }
 

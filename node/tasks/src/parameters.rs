@@ -1,5 +1,8 @@
 //! Reads a request's input and parameters for a task.
 
+use std::borrow::Cow;
+
+use lineside_disk::text::{self, NotText};
 use lineside_node_repository::clipped;
 use lineside_wire::{Fault, InferParams, ModelName, Parameter, Task, Tensor};
 
@@ -78,4 +81,30 @@ pub(crate) fn number(params: &InferParams, name: &str) -> Result<Option<f32>, Fa
     } else {
         Err(invalid(format!("the parameter {name} must be a number, such as 0.5")))
     }
+}
+
+/// A parameter that is true or false.
+pub(crate) fn flag(params: &InferParams, name: &str) -> Result<Option<bool>, Fault> {
+    match params.parameters.get(name) {
+        None => Ok(None),
+        Some(Parameter::Bool(flag)) => Ok(Some(*flag)),
+        Some(_) => Err(invalid(format!("the parameter {name} must be true or false"))),
+    }
+}
+
+/// The content type of a request's document, in lower case. Empty if it has none.
+pub(crate) fn content_type(params: &InferParams) -> Result<String, Fault> {
+    match params.parameters.get(Task::CONTENT_TYPE) {
+        None => Ok(String::new()),
+        Some(Parameter::Text(text)) => Ok(text.to_ascii_lowercase()),
+        Some(_) => Err(invalid("the parameter content_type must be a string, such as text/csv".to_owned())),
+    }
+}
+
+/// Decodes a document with the charset of its [`content_type`]. JSON has no such parameter (RFC 8259).
+pub(crate) fn decode_document<'a>(bytes: &'a [u8], content_type: &str) -> Result<Cow<'a, str>, NotText> {
+    let mut parts = content_type.split(';').map(str::trim);
+    let is_json = parts.next().is_some_and(|media_type| media_type.ends_with("json"));
+    let charset = parts.find_map(|part| part.strip_prefix("charset=")).filter(|_| !is_json);
+    text::decode(bytes, charset.map(|name| name.trim_matches('"')))
 }

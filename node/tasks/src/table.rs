@@ -6,7 +6,9 @@
 //! ```
 //!
 //! `columns` matches names and `cell` reads values, for both formats. Every row is read before the first one runs.
+//! `categories` compares them with what the graph knows.
 
+mod categories;
 mod cell;
 mod columns;
 mod csv;
@@ -35,7 +37,7 @@ use tokio::time::Instant;
 pub use self::document::rejection;
 pub(crate) use self::settings::Table;
 use self::{
-    cell::Row,
+    cell::{Row, quoted},
     inputs::Inputs,
     number::Decimal,
     outputs::Outputs,
@@ -47,7 +49,7 @@ use crate::{
     error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
-    parameters::{only_input, wanted, whole},
+    parameters::{content_type, only_input, wanted, whole},
     report::report_tensor,
 };
 
@@ -153,15 +155,7 @@ impl Handler for TableHandler {
             )));
         }
         wanted(model, Task::Predict, &[Task::PREDICTION], &params.outputs)?;
-        let content_type = match params.parameters.get(Task::CONTENT_TYPE) {
-            None => String::new(),
-            Some(Parameter::Text(text)) => text.to_ascii_lowercase(),
-            Some(_) => {
-                return Err(invalid(
-                    "the parameter content_type must be a string, such as text/csv".to_owned(),
-                ));
-            }
-        };
+        let content_type = content_type(params)?;
         let top_k = whole(params, "top_k", TOP_K_MAX)?.map(|count| count as usize);
         let filter = ScoreFilter { top_k, threshold: crate::parameters::number(params, "threshold")? };
         let part = Part {
@@ -177,7 +171,7 @@ impl Handler for TableHandler {
         let rows = [self.inputs.sample_row()];
         // A model may reject made-up values, such as an unknown category, and still serve real ones.
         if let Ok(outputs) = self.infer(&rows, turn) {
-            let response = Response::new(&self.outputs, ScoreFilter::default());
+            let response = Response::new(&self.inputs, &self.outputs, ScoreFilter::default());
             response.check_sample(&outputs)?;
             self.has_scores &= !response.lacks_probabilities(&outputs);
         }
@@ -206,9 +200,9 @@ impl TableHandler {
         let rows =
             rows.ok_or_else(|| TaskError::Sent(format!("the table has no rows after the first {skip}")))?;
         let rows = &rows[..rows.len().min(count.unwrap_or(usize::MAX))];
-        let (mut response, mut done) = (Response::new(&self.outputs, request.filter), 0);
+        let (mut response, mut done) = (Response::new(&self.inputs, &self.outputs, request.filter), 0);
         for chunk in rows.chunks(chunk_rows.unwrap_or(rows.len())) {
-            let outputs = self.infer(chunk, turn).map_err(|error| self.explain(error, chunk, turn))?;
+            let outputs = self.infer(chunk, turn).map_err(|error| self.explain(error, chunk))?;
             turn.finish(|| response.append(chunk, &outputs))?;
             done += chunk.len();
             if until.is_some_and(|until| until <= Instant::now()) {
@@ -227,7 +221,12 @@ impl TableHandler {
 
     fn read(&self, request: &TableRequest) -> Result<Vec<Row>, String> {
         let elements = bytes_elements(&request.document.bytes, 1).map_err(|error| error.to_string())?;
-        document::read(elements[0], &request.content_type, &self.inputs.columns, self.decimal)
+        let mut rows =
+            document::read(elements[0], &request.content_type, &self.inputs.columns, self.decimal)?;
+        for row in &mut rows {
+            self.inputs.categories.respell(row);
+        }
+        Ok(rows)
     }
 
     fn infer(&self, rows: &[Row], turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
@@ -235,24 +234,19 @@ impl TableHandler {
         turn.run(&inputs, &self.outputs.wanted(), rows.len() as u64)
     }
 
-    /// ONNX Runtime's one-hot encoder names neither row nor value when it fails. Bisection finds the row.
-    fn explain(&self, error: TaskError, mut rows: &[Row], turn: &mut TaskContext<'_>) -> TaskError {
-        let is_unknown_category = |error: &TaskError| matches!(error, TaskError::Run(RunError::Failed(reason)) if reason.contains("Unknown Category"));
-        if !is_unknown_category(&error) {
+    /// A one-hot encoder that rejects unknown categories names neither row nor value.
+    fn explain(&self, error: TaskError, rows: &[Row]) -> TaskError {
+        if !matches!(&error, TaskError::Run(RunError::Failed(reason)) if reason.contains("Unknown Category"))
+        {
             return error;
         }
-        while rows.len() > 1 {
-            let (first, second) = rows.split_at(rows.len() / 2);
-            rows = match self.infer(first, turn) {
-                Ok(_) => second,
-                Err(error) if is_unknown_category(&error) => first,
-                Err(error) => return error,
-            };
-        }
+        let located = rows.iter().find_map(|row| {
+            let (column, value) = self.inputs.categories.unknown(row).next()?;
+            Some(self.inputs.columns.cell_error(row.position, column, &quoted(&value)))
+        });
         TaskError::Sent(format!(
-            "{} has a category that the model was not trained on: check its spelling, or train with \
-             handle_unknown=\"ignore\"",
-            rows[0].position
+            "{} is a category that the model was not trained on: check its spelling, or train the model with it",
+            located.as_deref().unwrap_or("a cell")
         ))
     }
 }

@@ -61,7 +61,7 @@ def table_cases(folder, graph, frame, rows, has_names):
     records = json.loads(frame.to_json(orient="records" if has_names else "values"))
     requests = [records, {"rows": records}]
     files = [frame.to_csv(index=False, header=has_names)]
-    files.append("\ufeff" + frame.to_csv(index=False, sep=";", decimal=",", lineterminator="\r\n"))
+    files.append("\ufeff" + frame.to_csv(index=False, header=has_names, sep=";", decimal=",", lineterminator="\r\n"))
     cases = [{"json": request, "expected": {"rows": rows}} for request in requests]
     if has_names:
         # Columns are found by name, in any order.

@@ -115,7 +115,8 @@ fn row(entry: &Value, position: u64) -> String {
     let result =
         entry.get("value").or_else(|| entry.get("values")).map_or_else(|| scored(entry), Value::to_string);
     let verdict = entry["verdict"].as_str().map(|word| format!("  {word}")).unwrap_or_default();
-    format!("row {position}: {result}{verdict}")
+    let unknown = entry.get("unknown_categories").map(|values| format!("  unknown categories: {values}"));
+    format!("row {position}: {result}{verdict}{}", unknown.unwrap_or_default())
 }
 
 fn number(value: &Value) -> f64 {

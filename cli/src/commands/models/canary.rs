@@ -50,7 +50,7 @@ pub(super) fn apply(
     let unusable = |error: &dyn std::fmt::Display| format!("its model.toml cannot take a rollout: {error}");
     let bytes =
         files.get(path).map(fs::read).transpose().map_err(|error| unusable(&error))?.unwrap_or_default();
-    let settings = lineside_disk::text::decode(bytes).map_err(|error| unusable(&error))?;
+    let settings = lineside_disk::text::decode(&bytes, None).map_err(|error| unusable(&error))?;
     let copy = directory.join("canary.toml");
     fs::write(&copy, with_rollout(&settings, percent).map_err(|error| unusable(&error))?)
         .map_err(|error| unusable(&error))?;

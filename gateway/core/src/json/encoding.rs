@@ -1,4 +1,4 @@
-//! JSON as programs on Windows send it: a byte order mark, UTF-16, a code page. Pure.
+//! JSON as programs on Windows send it: with a byte order mark, or in UTF-16. Pure.
 
 use bytes::Bytes;
 use lineside_disk::text::{NotText, read};
@@ -20,7 +20,7 @@ pub fn utf8(json: Bytes, room: &mut Reservation) -> Result<Bytes, Fault> {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
             // Reserve for the copy, and for the UTF-8 text, which takes at most three bytes for every two.
             room.grow(json.len() + json.len() / 2 * 3)?;
-            Ok(read(json.to_vec()).map_or(json, Bytes::from))
+            Ok(read(&json).map_or(json, Bytes::from))
         }
         _ if json.starts_with(MARK) => Ok(json.slice(MARK.len()..)),
         _ => Ok(json),
@@ -32,12 +32,10 @@ pub fn or_encoding(json: &[u8], fault: Fault) -> Fault {
     if std::str::from_utf8(json).is_ok() {
         return fault;
     }
-    let why = match read(json.to_vec()) {
+    let why = match read(json) {
         Ok(_) => return fault,
-        Err(NotText::OtherEncoding { line, .. }) => {
-            format!("its line {line} is not UTF-8, but perhaps Windows-1252 (\"ANSI\", ISO-8859-1)")
-        }
-        Err(NotText::ZeroBytes | NotText::BrokenUtf16) => "it is neither UTF-8 nor valid UTF-16".to_owned(),
+        Err(NotText::OtherEncoding { expected, line }) => format!("its line {line} is not {expected}"),
+        Err(NotText::ZeroBytes | NotText::UnknownCharset(_)) => "it contains NUL bytes".to_owned(),
     };
     let message = format!(
         "the text of the body cannot be read: {why}; send it as UTF-8 (in PowerShell: -ContentType 'application/json; \

@@ -1,7 +1,5 @@
 //! Reads the requests of a batch file: JSON Lines or one JSON list, in UTF-8 or UTF-16. Pure.
 
-use std::borrow::Cow;
-
 use lineside_disk::text;
 use lineside_gateway_core::admission::egress::mark;
 use serde::Deserialize;
@@ -25,9 +23,9 @@ pub struct Line<'a> {
     pub is_local_only: bool,
 }
 
-/// Returns the maximum memory that [`read`] and the requests take: UTF-16 is copied twice, and can grow by half.
+/// Returns the maximum memory that [`read`] and the requests take: UTF-16 is copied, and can grow by half.
 pub(crate) fn memory_bytes(file: &[u8]) -> usize {
-    if matches!(file, [0xff | 0xfe | 0, ..] | [_, 0, ..]) { file.len().saturating_mul(4) } else { file.len() }
+    if matches!(file, [0xff | 0xfe, ..]) { file.len().saturating_mul(4) } else { file.len() }
 }
 
 /// Passes each request of a file to `take`.
@@ -35,7 +33,7 @@ pub(crate) fn memory_bytes(file: &[u8]) -> usize {
 /// # Errors
 /// The file is invalid, or `take` rejects a request. The message gives the line.
 pub fn read(file: &[u8], mut take: impl FnMut(Line<'_>) -> Result<(), String>) -> Result<(), String> {
-    let text = decode(file).map_err(|error| format!("the file {error}"))?;
+    let text = text::decode(file, None).map_err(|error| format!("the file {error}"))?;
     let mut rest = text.trim_start_matches(BLANKS);
     let is_list = skip(&mut rest, '[');
     let at = |rest: &str, number: usize, why: &str| {
@@ -90,17 +88,6 @@ fn skip(rest: &mut &str, expected: char) -> bool {
     true
 }
 
-fn decode(file: &[u8]) -> Result<Cow<'_, str>, text::NotText> {
-    // JSON begins with an ASCII character, which reveals the byte order of UTF-16 without a byte order mark.
-    let mark: &[u8] = match (file, std::str::from_utf8(file)) {
-        ([0, _, ..], _) => &[0xfe, 0xff],
-        ([_, 0, ..], _) => &[0xff, 0xfe],
-        (_, Ok(text)) => return Ok(text.into()),
-        (_, Err(_)) => &[],
-    };
-    text::decode([mark, file].concat()).map(Cow::Owned)
-}
-
 #[cfg(test)]
 mod tests {
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -122,10 +109,7 @@ mod tests {
     #[test]
     fn lines_and_lists_are_the_same_however_they_were_saved() {
         for clean in [format!("{FIRST}\n\u{feff}{SECOND}\n"), format!("[\n {FIRST},\n {SECOND}\n]\n")] {
-            let mut files = text::variants(&clean);
-            files.push(("no mark", clean.encode_utf16().flat_map(u16::to_le_bytes).collect()));
-            files.push(("no mark, big-endian", clean.encode_utf16().flat_map(u16::to_be_bytes).collect()));
-            for (name, file) in files {
+            for (name, file) in text::variants(&clean) {
                 assert_eq!(ids(&file).expect(name), ["Gehäuse", "2"], "{name}");
             }
         }

@@ -71,6 +71,7 @@ pub(super) fn schemas() -> Value {
                 "scores": {"type": "object", "additionalProperties": {"type": "number"}},
                 "value": {"type": "number"},
                 "values": numbers("One per target."),
+                "unknown_categories": {"type": "object", "additionalProperties": {"type": "string"}, "description": "The values that the model was not trained on, by column. Such a row never passes."},
                 "verdict": verdict(),
             },
         },

@@ -30,6 +30,7 @@ const ONNXMLTOOLS: &str = "OnnxMLTools";
 #[derive(Debug, Default)]
 pub(super) struct TabularAttributes {
     pub(super) classes: Labels,
+    pub(super) categories: Labels,
     /// An imputer replaces NaN, and not some other marker.
     pub(super) replaces_nan: bool,
     /// A tree sends NaN down the true branch somewhere, so its converter kept the rule for missing values.

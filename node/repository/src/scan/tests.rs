@@ -34,12 +34,16 @@ fn node(operator: &str, inputs: &[&str], output: &str, attributes: &[u8]) -> Vec
 }
 
 /// A model with the inputs `a` and `b` and the output `label`.
-fn scanned(producer: &str, graph: &[Vec<u8>], rest: &[u8]) -> ScannedModel {
+fn analyzed(producer: &str, graph: &[Vec<u8>], rest: &[u8]) -> (ScannedModel, GraphAnalysis) {
     let ends = [message(11, &text(1, "a")), message(11, &text(1, "b")), message(12, &text(1, "label"))];
     let graph = message(7, &[graph.concat(), ends.concat()].concat());
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), [&integer(1, 8), &text(2, producer), &graph, rest].concat()).unwrap();
-    analyze(file.path(), &ModelLimits::default()).unwrap().0
+    analyze(file.path(), &ModelLimits::default()).unwrap()
+}
+
+fn scanned(producer: &str, graph: &[Vec<u8>], rest: &[u8]) -> ScannedModel {
+    analyzed(producer, graph, rest).0
 }
 
 fn classes(graph: &[Vec<u8>]) -> Vec<String> {
@@ -100,6 +104,28 @@ fn inputs_are_nullable_behind_an_imputer_or_trees_with_a_rule_for_nan() {
     assert_eq!(nullable("OnnxMLTools", &[trees("a", &[0, 0])]), ["a", "b"]);
     assert_eq!(nullable("skl2onnx", &[imputer(f32::NAN), trees("filled", &[0])]), ["a"]);
     assert!(nullable("skl2onnx", &[imputer(-1.0), trees("filled", &[0])]).is_empty());
+}
+
+#[test]
+fn categories_are_those_of_the_encoder_that_a_column_reaches() {
+    let found = |graph: &[Vec<u8>]| {
+        let categories = analyzed("skl2onnx", graph, &[]).1.categories.into_iter();
+        Vec::from_iter(categories.map(|((input, at), known)| format!("{input}{at} {known:?}")))
+    };
+    let graph = [
+        message(5, &[integer(1, 1), integer(2, 7), integer(7, 1), text(8, "second")].concat()),
+        node("Concat", &["a", "b"], "both", &attribute("axis", &integer(3, 1))),
+        node("ArrayFeatureExtractor", &["both", "second"], "column", &[]),
+        node("LabelEncoder", &["column"], "is_missing", &strings("keys_strings", &["?"])),
+        node("Where", &["is_missing", "fill", "column"], "filled", &[]),
+        node("OneHotEncoder", &["filled"], "hot", &strings("cats_strings", &["x", " y"])),
+        node("LabelEncoder", &["a"], "key", &integers("keys_int64s", &[3, 5])),
+    ]
+    .concat();
+    let ending = |operator, inputs: &[&str]| found(&[graph.clone(), node(operator, inputs, "label", &[])]);
+    assert_eq!(ending("Add", &["hot", "key"]), [r#"a0 {"3", "5"}"#, r#"b0 {" y", "?", "x"}"#]);
+    // Neither an imputer alone nor an encoder whose keys are only returned limits a column.
+    assert!(ending("Identity", &["key"]).is_empty());
 }
 
 #[test]

@@ -335,6 +335,7 @@ impl<R: Read> Walk<'_, R> {
             inputs: node.inputs.clone(),
             value: node.value.as_ref().map(Tensor::literal),
             classes: node.tabular.classes.clone(),
+            categories: std::mem::take(&mut node.tabular.categories),
             ..operation
         };
         self.contents.record_node(node).map(|()| operation)
@@ -428,6 +429,9 @@ impl Node {
             "embed_mode" => self.has_external_context |= attribute.int == Some(0),
             "classlabels_strings" | "classlabels_int64s" | "classlabels_ints" => {
                 self.tabular.classes = attribute.labels;
+            }
+            "cats_strings" | "cats_int64s" | "keys_strings" | "keys_int64s" => {
+                self.tabular.categories = attribute.labels;
             }
             "replaced_value_float" => self.tabular.replaces_nan = attribute.is_nan,
             "nodes_missing_value_tracks_true" => self.tabular.routes_nan = attribute.has_nonzero_int,

@@ -28,6 +28,16 @@ pub(super) enum Value {
     Text(String),
 }
 
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Float(float) => float.fmt(f),
+            Self::Integer(integer) => integer.fmt(f),
+            Self::Text(text) => text.fmt(f),
+        }
+    }
+}
+
 /// A row, with a value for each of the model's columns in the model's order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Row {
@@ -85,11 +95,11 @@ impl ColumnType {
         cell: &str,
         normalize: impl FnOnce(&str) -> Result<String, String>,
     ) -> Result<Value, String> {
-        let trimmed = cell.trim();
+        let trimmed = bare(cell);
         if self.is_text() {
             // "NA" and "None" may be categories.
             let is_missing = trimmed.is_empty() || matches!(trimmed, "#N/A" | "#NV");
-            return if is_missing { self.missing() } else { Ok(Value::Text(composed(cell))) };
+            return if is_missing { self.missing() } else { Ok(Value::Text(cell.to_owned())) };
         }
         if is_one_of(trimmed, &MISSING) {
             self.missing()
@@ -120,12 +130,18 @@ impl ColumnType {
     }
 }
 
+/// A cell without the spaces around it, and without the quotes that a CSV reader leaves after a space.
+pub(super) fn bare(cell: &str) -> &str {
+    let cell = cell.trim();
+    cell.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).map_or(cell, str::trim)
+}
+
 /// Whether a cell is a word that a column of numbers takes.
 pub(super) fn is_keyword(cell: &str) -> bool {
     is_one_of(cell, &MISSING) || is_one_of(cell, &TRUE) || is_one_of(cell, &FALSE)
 }
 
-pub(super) fn is_one_of(text: &str, words: &[&str]) -> bool {
+fn is_one_of(text: &str, words: &[&str]) -> bool {
     words.iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::cell::{ColumnType, Position, composed, quoted};
+use super::cell::{ColumnType, Position, bare, composed, quoted};
 
 /// Most columns of a model or a table: four times the width of an Excel sheet.
 pub(super) const COLUMNS_MAX: usize = 65_536;
@@ -73,7 +73,7 @@ pub(super) fn locate(names: &[String], header: &[impl AsRef<str>]) -> Result<Vec
     // The first index of a spelling, and whether there is a second.
     let mut indices: HashMap<(usize, String), (usize, bool)> = HashMap::new();
     for (at, name) in header.iter().enumerate() {
-        let name = composed(name.as_ref().trim());
+        let name = composed(bare(name.as_ref()));
         let (renamed, lower) = (renamed(&name), name.to_lowercase());
         let renamed_lower = renamed.to_lowercase();
         let spellings: [String; SPELLINGS] = [name, renamed, lower, renamed_lower];
@@ -84,7 +84,7 @@ pub(super) fn locate(names: &[String], header: &[impl AsRef<str>]) -> Result<Vec
     let (mut located, mut missing, mut ambiguous) = (Vec::new(), Vec::new(), Vec::new());
     let mut is_taken = vec![false; header.len()];
     for name in names {
-        let exact = composed(name.trim());
+        let exact = composed(bare(name));
         let lower = exact.to_lowercase();
         let spellings: [&String; SPELLINGS] = [&exact, &exact, &lower, &lower];
         match spellings.into_iter().cloned().enumerate().find_map(|key| indices.get(&key)) {

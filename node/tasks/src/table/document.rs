@@ -1,23 +1,14 @@
 //! From the bytes of a request to rows: encoding and format. Pure.
 
-use lineside_disk::text::{self, NotText};
+use lineside_disk::text::with_line_feeds;
 
 use super::{
     cell::{ColumnType, Row},
     columns::Columns,
-    csv::{self, Dialect},
-    json,
+    csv, json,
     number::Decimal,
 };
-
-/// Windows-1252 from 0x80 to 0x9f. The rest of it is Latin-1.
-const WINDOWS_1252: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}',
-    '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-];
-
-/// The names of that encoding in a content type.
-const WINDOWS_1252_NAMES: [&str; 4] = ["windows-1252", "cp1252", "iso-8859-1", "latin1"];
+use crate::parameters::decode_document;
 
 /// Reads a table with at least one row. `content_type` is in lower case, and may be empty.
 ///
@@ -32,36 +23,17 @@ pub(super) fn read(
     if let Some(format) = foreign_format(bytes) {
         return Err(format!("the model takes a table as CSV or JSON, but this is {format}"));
     }
-    let (media_type, parameters) = content_type.split_once(';').unwrap_or((content_type, ""));
-    let (text, is_unicode) = decode(bytes).map_err(|reason| format!("the table {reason}"))?;
-    let is_json = match media_type.trim() {
+    let text = decode_document(bytes, content_type).map(with_line_feeds).map_err(|reason| {
+        format!(
+            "the table {reason}, or send CSV with its own encoding in Content-Type: text/csv; charset=NAME"
+        )
+    })?;
+    let is_json = match content_type.split(';').next().unwrap_or_default().trim() {
         "text/csv" | "text/tab-separated-values" => false,
         media_type => media_type.ends_with("json") || text.trim_start().starts_with(['{', '[']),
     };
-    let rows = if !is_json {
-        let is_declared =
-            WINDOWS_1252_NAMES.iter().any(|name| parameters.trim_end_matches('"').ends_with(name));
-        csv::read(&text, columns, Dialect { decimal, is_encoding_guessed: !is_unicode && !is_declared })?
-    } else if is_unicode {
-        json::read(&text, columns)?
-    } else {
-        return Err("the table is not UTF-8, which JSON requires".to_owned());
-    };
+    let rows = if is_json { json::read(&text, columns)? } else { csv::read(&text, columns, decimal)? };
     if rows.is_empty() { Err("the table has no rows of data".to_owned()) } else { Ok(rows) }
-}
-
-/// The text, and whether it was UTF-8 or UTF-16. Excel's plain "CSV" is in the code page of Windows.
-fn decode(bytes: &[u8]) -> Result<(String, bool), NotText> {
-    match text::read(bytes.to_vec()) {
-        Err(NotText::OtherEncoding { .. }) if !bytes.starts_with("\u{feff}".as_bytes()) => {
-            let decode = |byte: &u8| match *byte {
-                0x80..0xa0 => WINDOWS_1252[usize::from(byte - 0x80)],
-                latin => char::from(latin),
-            };
-            Ok((text::read(bytes.iter().map(decode).collect::<String>().into_bytes())?, false))
-        }
-        text => Ok((text?, true)),
-    }
 }
 
 /// What a file is that people send in place of CSV.

@@ -1,12 +1,13 @@
 //! The model's inputs as columns, and rows as its tensors. Pure.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 use lineside_node_repository::settings::SettingError;
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{Datatype, Tensor, TensorSpec, bytes_tensor};
 
 use super::{
+    categories::Categories,
     cell::{ColumnType, Position, Row, Value},
     columns::{COLUMNS_MAX, Columns},
     settings::{Table, check_names},
@@ -22,6 +23,7 @@ const KEY: &str = "table.columns";
 #[derive(Debug)]
 pub(super) struct Inputs {
     pub(super) columns: Columns,
+    pub(super) categories: Categories,
     /// Each input, and the columns that it takes.
     specs: Vec<(TensorSpec, Range<usize>)>,
 }
@@ -49,7 +51,7 @@ impl Inputs {
     pub(super) fn new(settings: &Table, model: ModelContext<'_>) -> Result<Self, SettingError> {
         let inputs = &model.signature.inputs;
         let named = settings.columns.as_ref().map(Vec::len);
-        let (mut types, mut specs) = (Vec::new(), Vec::new());
+        let (mut types, mut specs, mut categories) = (Vec::new(), Vec::new(), Categories::default());
         for spec in inputs {
             let start = types.len();
             let end = start.saturating_add(width(spec, named.filter(|_| inputs.len() == 1))?);
@@ -61,6 +63,11 @@ impl Inputs {
             }
             let is_nullable = settings.allow_missing.unwrap_or_else(|| is_nullable(spec, model));
             types.resize(end, ColumnType { datatype: spec.datatype, is_nullable });
+            for (at, column) in (start..end).enumerate() {
+                if let Some(known) = model.analysis.categories.get(&(spec.name.clone(), at)) {
+                    categories.insert(column, known.clone());
+                }
+            }
             specs.push((spec.clone(), start..end));
         }
         let count = types.len();
@@ -77,7 +84,7 @@ impl Inputs {
             _ if count == 0 => return Err(SettingError::new(KEY, "the model takes no columns")),
             _ => {}
         }
-        Ok(Self { columns: Columns { types, names: settings.columns.clone() }, specs })
+        Ok(Self { columns: Columns { types, names: settings.columns.clone() }, categories, specs })
     }
 
     /// The rows of one run. `None` where a table must run whole.
@@ -86,6 +93,14 @@ impl Inputs {
             return Some(1);
         }
         has_independent_rows.then(|| CHUNK_ROWS_MAX.min(CHUNK_VALUES_MAX / self.columns.types.len()))
+    }
+
+    /// The unknown categories of a row, by the name of their column or its number from 1.
+    pub(super) fn unknown_categories(&self, row: &Row) -> BTreeMap<String, String> {
+        let names = self.columns.names.as_ref();
+        let name =
+            |column: usize| names.map_or_else(|| (column + 1).to_string(), |names| names[column].clone());
+        self.categories.unknown(row).map(|(column, value)| (name(column), value)).collect()
     }
 
     /// A row of ones, for the probe.

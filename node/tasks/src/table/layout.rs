@@ -1,16 +1,14 @@
 //! Finds the delimiter and the header of a CSV file, by the columns that the model takes. Pure.
 
-use std::borrow::Cow;
-
 use super::{
-    cell::{Position, is_keyword, not_a_number},
+    cell::{Position, bare, is_keyword, not_a_number},
     columns::{Columns, locate},
     number::Reading,
     records::{Record, Records},
 };
 
 /// The comma is last: it also occurs in the numbers of files with another delimiter.
-const DELIMITERS: [char; 4] = ['\t', ';', '|', ','];
+const DELIMITERS: [u8; 4] = *b"\t;|,";
 
 /// Records among which the header is looked for. Test benches write some tens of lines about the run above it.
 const PREAMBLE_RECORDS_MAX: usize = 50;
@@ -40,7 +38,7 @@ impl<'a> Layout<'a> {
         let candidates = match declared_delimiter(text) {
             Some((delimiter, rest)) => vec![Records::new(rest, 2, delimiter)],
             // Without a name to go by, "1,5" may as well be two columns.
-            None if columns.len() == 1 && columns.names.is_none() => vec![Records::new(text, 1, ',')],
+            None if columns.len() == 1 && columns.names.is_none() => vec![Records::new(text, 1, b',')],
             None => DELIMITERS.map(|delimiter| Records::new(text, 1, delimiter)).into(),
         };
         let mut closest = Miss { closeness: (0, 0), reason: "the table is empty".to_owned() };
@@ -53,7 +51,7 @@ impl<'a> Layout<'a> {
     }
 
     fn with_delimiter(
-        mut records: Records<'a>,
+        records: Records<'a>,
         columns: &Columns,
         closest: &mut Miss,
     ) -> Result<Option<Self>, String> {
@@ -62,20 +60,17 @@ impl<'a> Layout<'a> {
                 *closest = Miss { closeness, reason };
             }
         };
-        let in_order = || (0..columns.len()).collect();
-        for at in 0..PREAMBLE_RECORDS_MAX {
-            let from_here = records.clone();
-            let record = match records.next() {
-                None => break,
-                Some(Ok(record)) => record,
-                Some(Err(reason)) => {
+        for (at, record) in records.read().take(PREAMBLE_RECORDS_MAX).enumerate() {
+            let record = match record {
+                Ok(record) => record,
+                Err(reason) => {
                     miss((0, 1), reason);
                     break;
                 }
             };
             let position = Position::Line(record.line);
-            match columns.names.as_ref().map(|names| locate(names, &record.cells)) {
-                Some(Ok(indices)) => return Ok(Some(Self::new(records, indices, &record))),
+            match columns.names.as_ref().map(|names| locate(names, &Vec::from_iter(&record.cells))) {
+                Some(Ok(indices)) => return Ok(Some(Self::new(record.below, indices, &record))),
                 Some(Err(wrong)) => {
                     miss((wrong.found, record.width()), format!("{position} {}", wrong.reason));
                     // A header may consist of numbers, such as wavelengths.
@@ -84,7 +79,10 @@ impl<'a> Layout<'a> {
                     }
                 }
                 None if is_header(&record, columns) => {
-                    return Ok(Some(Self::new(records, in_order(), &record)));
+                    return Err(format!(
+                        "{position} is a header, but the model's file has no column names to check it against: list \
+                         them in the order of training with columns in [table] of its model.toml, or send no header"
+                    ));
                 }
                 None => miss((0, record.width()), mismatch(&record, columns)),
             }
@@ -94,7 +92,7 @@ impl<'a> Layout<'a> {
                     break;
                 }
                 reject_numbered_header(&record)?;
-                return Ok(Some(Self::new(from_here, in_order(), &record)));
+                return Ok(Some(Self::new(records, (0..columns.len()).collect(), &record)));
             }
         }
         Ok(None)
@@ -102,23 +100,23 @@ impl<'a> Layout<'a> {
 
     fn new(data: Records<'a>, indices: Vec<usize>, first: &Record<'_>) -> Self {
         // A decimal comma without quotes shifts the cells, and an empty last one would hide that.
-        let width_max = if data.delimiter == ',' { first.cells.len() } else { usize::MAX };
+        let width_max = if data.delimiter == b',' { first.cells.len() } else { usize::MAX };
         let width = first.width().max(indices.len());
         Self { data: data.keep_empty_rows(width), width, indices, width_max }
     }
 }
 
 /// Excel's first line `sep=;`, and the text below it.
-fn declared_delimiter(text: &str) -> Option<(char, &str)> {
+fn declared_delimiter(text: &str) -> Option<(u8, &str)> {
     let (first, rest) = text.split_once('\n')?;
     let declared = first.trim_start_matches('"').strip_prefix("sep=")?;
-    Some((declared.chars().next()?, rest))
+    Some((declared.bytes().next().filter(u8::is_ascii)?, rest))
 }
 
 /// The cells of a record that go to columns of numbers, if it is read by position.
 fn numeric_cells<'r>(record: &'r Record<'_>, columns: &'r Columns) -> impl Iterator<Item = &'r str> {
-    let cells = record.cells.iter().map(Cow::as_ref).zip(&columns.types);
-    cells.filter(|(_, column)| !column.is_text()).map(|(cell, _)| cell.trim())
+    let cells = record.cells.iter().zip(&columns.types);
+    cells.filter(|(_, column)| !column.is_text()).map(|(cell, _)| bare(cell))
 }
 
 fn is_number(cell: &str) -> bool {
@@ -150,16 +148,16 @@ fn mismatch(record: &Record<'_>, columns: &Columns) -> String {
         return columns.width_error(position, record.width());
     }
     let mut cells = record.cells.iter().zip(&columns.types);
-    match cells.position(|(cell, column)| !column.is_text() && !is_number(cell.trim())) {
-        Some(at) => columns.cell_error(position, at, &not_a_number(&record.cells[at])),
+    match cells.position(|(cell, column)| !column.is_text() && !is_number(bare(cell))) {
+        Some(at) => columns.cell_error(position, at, &not_a_number(bare(&record.cells[at]))),
         None => format!("{position} may be a header or data: name the columns with columns in [table]"),
     }
 }
 
 /// pandas writes the header `0,1,2` for a frame without names. With fewer columns, that is too likely to be data.
 fn reject_numbered_header(record: &Record<'_>) -> Result<(), String> {
-    let cells = &record.cells[..record.width()];
-    if cells.len() >= 3 && cells.iter().enumerate().all(|(at, cell)| *cell == at.to_string()) {
+    let width = record.width();
+    if width >= 3 && (0..width).all(|at| bare(&record.cells[at]) == at.to_string()) {
         let line = record.line;
         return Err(format!(
             "line {line} may be a header that numbers the columns: remove it, or write 0.0 if it is data"

@@ -1,34 +1,37 @@
-//! Splits CSV into records. Pure.
-//!
-//! Unlike the `csv` crate it rejects a quote that is never closed, which would swallow the remaining rows, and it takes
-//! spaces around quotes.
+//! Splits CSV into records with the `csv` crate, and rejects the quotes that it would tolerate. Pure.
 
-use std::borrow::Cow;
+use std::io::Read as _;
+
+use csv::{ReaderBuilder, StringRecord, Terminator};
 
 use super::columns::COLUMNS_MAX;
 
-/// A record. All its cells are empty only after [`Records::keep_empty_rows`].
+/// Longest record: the reader takes eight bytes for each cell before the cells can be counted.
+const RECORD_BYTES_MAX: u64 = 64 * COLUMNS_MAX as u64;
+
+/// A record. All its cells are blank only after [`Records::keep_empty_rows`].
 #[derive(Debug)]
 pub(super) struct Record<'a> {
     /// Where it begins, from 1.
     pub(super) line: usize,
-    /// Without the spaces around them, but with those inside quotes.
-    pub(super) cells: Vec<Cow<'a, str>>,
+    /// With the spaces around them.
+    pub(super) cells: StringRecord,
+    pub(super) below: Records<'a>,
 }
 
 impl Record<'_> {
-    /// The number of cells without the empty ones at the end.
+    /// The number of cells without the blank ones at the end.
     pub(super) fn width(&self) -> usize {
-        self.cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1)
+        self.cells.len() - self.cells.iter().rev().take_while(|cell| cell.trim().is_empty()).count()
     }
 }
 
-/// The records of a text whose lines end with `\n`. Ends after an error.
-#[derive(Clone, Debug)]
+/// The records of a text whose lines end with `\n`.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Records<'a> {
-    rest: &'a str,
+    text: &'a str,
     line: usize,
-    pub(super) delimiter: char,
+    pub(super) delimiter: u8,
     /// Cells from which an empty record is a row.
     empty_row_cells: usize,
     /// Bytes after the last cell that is not empty.
@@ -36,84 +39,76 @@ pub(super) struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn new(text: &'a str, first_line: usize, delimiter: char) -> Self {
-        Self { rest: text, line: first_line, delimiter, empty_row_cells: usize::MAX, trailing_bytes: 0 }
+    pub(super) fn new(text: &'a str, line: usize, delimiter: u8) -> Self {
+        Self { text, line, delimiter, empty_row_cells: usize::MAX, trailing_bytes: 0 }
     }
 
     /// From here on, `width` empty cells are a row of missing values: dropping it would shift all later results. Empty
     /// rows at the end stay skipped, since spreadsheets write them for formatted cells.
     pub(super) fn keep_empty_rows(self, width: usize) -> Self {
-        let filled =
-            self.rest.trim_end_matches(|c: char| c.is_whitespace() || c == self.delimiter || c == '"');
-        Self { empty_row_cells: width, trailing_bytes: self.rest.len() - filled.len(), ..self }
+        let is_filler = |c: char| c.is_whitespace() || c == char::from(self.delimiter) || c == '"';
+        let trailing_bytes = self.text.len() - self.text.trim_end_matches(is_filler).len();
+        Self { empty_row_cells: width, trailing_bytes, ..self }
     }
 
-    fn is_skipped(&self, record: &Record<'_>) -> bool {
-        record.width() == 0
-            && (record.cells.len() < self.empty_row_cells || self.rest.len() <= self.trailing_bytes)
-    }
-
-    fn record(&mut self) -> Result<Record<'a>, String> {
-        let line = self.line;
-        let mut cells = Vec::new();
-        while cells.len() < COLUMNS_MAX {
-            let cell =
-                self.cell().map_err(|reason| format!("line {line}, column {}: {reason}", cells.len() + 1));
-            cells.push(cell?);
-            match self.rest.strip_prefix(self.delimiter) {
-                Some(rest) => self.rest = rest,
-                None => {
-                    self.rest = self.rest.strip_prefix('\n').unwrap_or(self.rest);
-                    self.line += 1;
-                    return Ok(Record { line, cells });
+    /// Reads the records. Those after an error mean nothing.
+    pub(super) fn read(mut self) -> impl Iterator<Item = Result<Record<'a>, String>> {
+        // The reader would drop a second byte order mark uncounted.
+        self.text = self.text.trim_start_matches('\u{feff}');
+        let whole = self.text;
+        let mut reader = ReaderBuilder::new()
+            .has_headers(false)
+            .flexible(true)
+            .delimiter(self.delimiter)
+            .terminator(Terminator::Any(b'\n'))
+            .from_reader(whole.as_bytes().take(0));
+        let mut next = move || {
+            while !self.text.is_empty() {
+                let (line, mut cells) = (self.line, StringRecord::new());
+                // The reader skips a blank line, which is a cell in a table of one column.
+                let length = if self.text.starts_with('\n') {
+                    cells.push_field("");
+                    1
+                } else {
+                    reader.get_mut().set_limit(RECORD_BYTES_MAX);
+                    reader.read_record(&mut cells).map_err(|error| format!("line {line}: {error}"))?;
+                    if reader.get_ref().limit() == 0 || cells.len() > COLUMNS_MAX {
+                        return Err(format!(
+                            "line {line} has more than {COLUMNS_MAX} columns or {RECORD_BYTES_MAX} bytes: check its quotes"
+                        ));
+                    }
+                    reader.position().byte() as usize - (whole.len() - self.text.len())
+                };
+                let (source, rest) = self.text.split_at(length);
+                check_quotes(source, &cells).map_err(|reason| format!("line {line}, {reason}"))?;
+                (self.text, self.line) = (rest, line + source.matches('\n').count());
+                let record = Record { line, cells, below: self };
+                let is_row = self.empty_row_cells <= record.cells.len() && self.trailing_bytes < rest.len();
+                if is_row || record.width() > 0 {
+                    return Ok(Some(record));
                 }
             }
-        }
-        Err(format!("line {line} has more than {COLUMNS_MAX} columns"))
-    }
-
-    /// Reads up to the next delimiter or line end.
-    fn cell(&mut self) -> Result<Cow<'a, str>, &'static str> {
-        let ends = [self.delimiter, '\n'];
-        let until_end = |text: &'a str| text.split_at(text.find(ends).unwrap_or(text.len()));
-        let start = self.rest.trim_start_matches(|c: char| c.is_whitespace() && !ends.contains(&c));
-        let Some(quoted) = start.strip_prefix('"') else {
-            let (cell, rest) = until_end(start);
-            self.rest = rest;
-            return Ok(cell.trim_end().into());
+            Ok(None)
         };
-        let mut end = 0;
-        loop {
-            end += quoted[end..].find('"').ok_or("the quote is never closed: close or remove it")?;
-            if !quoted[end + 1..].starts_with('"') {
-                break;
-            }
-            end += 2;
-        }
-        let (cell, (behind, rest)) = (&quoted[..end], until_end(&quoted[end + 1..]));
-        if !behind.trim().is_empty() {
-            return Err("text follows the closing quote: write a quote inside a cell twice");
-        }
-        self.rest = rest;
-        self.line += cell.matches('\n').count();
-        Ok(if cell.contains('"') { cell.replace("\"\"", "\"").into() } else { cell.into() })
+        std::iter::from_fn(move || next().transpose())
     }
 }
 
-impl<'a> Iterator for Records<'a> {
-    type Item = Result<Record<'a>, String>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        while !self.rest.is_empty() {
-            match self.record() {
-                Ok(record) if self.is_skipped(&record) => {}
-                Ok(record) => return Some(Ok(record)),
-                Err(reason) => {
-                    self.rest = "";
-                    return Some(Err(reason));
-                }
+/// Checks that each quoted cell ends with its quote. Otherwise it has swallowed the rows up to the next one.
+fn check_quotes(mut source: &str, cells: &StringRecord) -> Result<(), String> {
+    for (column, cell) in (1..).zip(cells) {
+        let mut length = cell.len();
+        if let Some(quoted) = source.strip_prefix('"') {
+            let end = quoted.strip_prefix(&cell.trim_end().replace('"', "\"\""));
+            if !end.is_some_and(|end| end.trim_start().starts_with('"')) {
+                return Err(format!(
+                    "column {column}: the quote is never closed at the end of a cell: close or remove it, and write a \
+                     quote inside a cell twice"
+                ));
             }
+            length += 2 + cell.matches('"').count();
         }
-        None
+        source = source.get(length + 1..).unwrap_or_default();
     }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Writes the JSON response from the outputs of each chunk. Pure.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use lineside_node_repository::settings::SettingError;
 use lineside_wire::{Datatype, Tensor, bytes_elements};
@@ -8,6 +8,7 @@ use serde::{Serialize, Serializer};
 
 use super::{
     cell::{Row, quoted},
+    inputs::Inputs,
     outputs::{MIN_SCORE, NO_PROBABILITIES, Outputs},
 };
 use crate::{
@@ -27,6 +28,14 @@ const PROBABILITY_TOLERANCE: f32 = 1e-3;
 pub(super) struct ScoreFilter {
     pub(super) top_k: Option<usize>,
     pub(super) threshold: Option<f32>,
+}
+
+#[derive(Serialize)]
+struct ResponseRow<T> {
+    #[serde(flatten)]
+    result: T,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unknown_categories: BTreeMap<String, String>,
 }
 
 #[derive(Serialize)]
@@ -60,6 +69,7 @@ enum Regressed<'a, T> {
 
 /// A response that is being written.
 pub(super) struct Response<'a> {
+    inputs: &'a Inputs,
     outputs: &'a Outputs,
     filter: ScoreFilter,
     json: Vec<u8>,
@@ -68,8 +78,8 @@ pub(super) struct Response<'a> {
 }
 
 impl<'a> Response<'a> {
-    pub(super) fn new(outputs: &'a Outputs, filter: ScoreFilter) -> Self {
-        Self { outputs, filter, json: br#"{"rows":["#.to_vec(), rows: 0, all_pass: true }
+    pub(super) fn new(inputs: &'a Inputs, outputs: &'a Outputs, filter: ScoreFilter) -> Self {
+        Self { inputs, outputs, filter, json: br#"{"rows":["#.to_vec(), rows: 0, all_pass: true }
     }
 
     /// Checks the settings against the outputs for one made-up row.
@@ -113,8 +123,10 @@ impl<'a> Response<'a> {
         };
         for (at, scores) in scores.into_iter().enumerate() {
             let class = classes.as_ref().map(|classes| classes[at].as_str());
-            let classified = self.classify(class, scores).map_err(TaskError::Outputs)?;
-            self.write(&classified)?;
+            let unknown_categories = self.inputs.unknown_categories(&rows[at]);
+            let result =
+                self.classify(class, scores, unknown_categories.is_empty()).map_err(TaskError::Outputs)?;
+            self.write(&ResponseRow { result, unknown_categories })?;
         }
         Ok(())
     }
@@ -134,13 +146,19 @@ impl<'a> Response<'a> {
     where
         T: Copy + Into<f64> + Serialize,
     {
-        split(rows, values)?.into_iter().try_for_each(|values| match values {
-            [value] => self.write(&Regressed::Value(*value)),
-            values => self.write(&Regressed::Values(values)),
+        split(rows, values)?.into_iter().zip(rows).try_for_each(|(values, row)| {
+            let result =
+                if let [value] = values { Regressed::Value(*value) } else { Regressed::Values(values) };
+            self.write(&ResponseRow { result, unknown_categories: self.inputs.unknown_categories(row) })
         })
     }
 
-    fn classify(&mut self, class: Option<&str>, scores: &[f32]) -> Result<Classified<'a>, String> {
+    fn classify(
+        &mut self,
+        class: Option<&str>,
+        scores: &[f32],
+        may_pass: bool,
+    ) -> Result<Classified<'a>, String> {
         let Outputs { labels, indices, verdict, .. } = self.outputs;
         let best = |count| top(scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
         let index = match class {
@@ -171,7 +189,7 @@ impl<'a> Response<'a> {
                 (Some(min), Some(score)) => min <= score,
                 (Some(_), None) => return Err(format!("min_score {NO_PROBABILITIES}")),
             };
-            let passes = is_confident && verdict.ok.iter().any(|ok| *ok == label);
+            let passes = may_pass && is_confident && verdict.ok.iter().any(|ok| *ok == label);
             self.all_pass &= passes;
             word = Some(if passes { verdict.pass.as_str() } else { verdict.fail.as_str() });
         }

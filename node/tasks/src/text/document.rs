@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{TEXTS_MAX, files::NAME_CHARS_MAX};
 use crate::{
     error::{TaskError, invalid},
-    parameters::{number, only_input, wanted, whole},
+    parameters::{content_type, decode_document, number, only_input, wanted, whole},
     report::ReportRequest,
 };
 
@@ -37,6 +37,7 @@ pub(crate) struct Document {
     element: Bytes,
     /// What its content type says, if anything.
     format: Option<Format>,
+    content_type: String,
     pub(crate) top_k: Option<usize>,
     pub(crate) threshold: Option<f32>,
     pub(crate) report: ReportRequest,
@@ -69,15 +70,12 @@ impl Document {
         if matches!(params.parameters.get("heatmap"), Some(Parameter::Bool(true))) {
             return Err(invalid(format!("{model} takes text and has no heat map")));
         }
-        let format = match params.parameters.get(Task::CONTENT_TYPE) {
-            None => None,
-            Some(Parameter::Text(content_type)) => format(content_type).map_err(invalid)?,
-            Some(_) => return Err(invalid(format!("the parameter {} must be a string", Task::CONTENT_TYPE))),
-        };
+        let content_type = content_type(params)?;
         let top_k = whole(params, "top_k", TEXTS_MAX as u32)?.map(|count| count as usize);
         Ok(Self {
             element: tensor.bytes,
-            format,
+            format: format(&content_type).map_err(invalid)?,
+            content_type,
             top_k,
             threshold: number(params, "threshold")?,
             report: ReportRequest::read(params)?,
@@ -91,7 +89,7 @@ impl Document {
     pub(crate) fn text(&self) -> Result<(String, Format), TaskError> {
         let elements =
             bytes_elements(&self.element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-        let text = decode(elements[0]).map_err(TaskError::Sent)?;
+        let text = decode(elements[0], &self.content_type).map_err(TaskError::Sent)?;
         let format = self.format.unwrap_or_else(|| sniff(&text));
         Ok((text, format))
     }
@@ -111,11 +109,11 @@ fn format(content_type: &str) -> Result<Option<Format>, String> {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
+fn decode(bytes: &[u8], content_type: &str) -> Result<String, String> {
     // Line ends stay as they are, so that offsets refer to the text that was sent.
-    match lineside_disk::text::decode(bytes.to_vec()) {
+    match decode_document(bytes, content_type) {
         Ok(text) if text.is_empty() => Err("the document is empty: send text".to_owned()),
-        Ok(text) => Ok(text),
+        Ok(text) => Ok(text.into_owned()),
         Err(_) if IMAGE_SIGNATURES.iter().any(|start| bytes.starts_with(start)) => Err(NO_IMAGES.to_owned()),
         Err(error) => Err(format!("the document {error}")),
     }
@@ -189,9 +187,11 @@ mod tests {
 
     #[test]
     fn images_and_other_encodings_are_named() {
-        assert_eq!(decode(b"\x89PNG\r\n\x1a\n").unwrap_err(), NO_IMAGES);
-        assert_eq!(decode(b"BMW parts").unwrap(), "BMW parts");
-        assert!(decode(b"gr\xfcn").unwrap_err().contains("is not UTF-8"));
+        assert_eq!(decode(b"\x89PNG\r\n\x1a\n", "").unwrap_err(), NO_IMAGES);
+        assert_eq!(decode(b"BMW parts", "").unwrap(), "BMW parts");
+        assert!(decode(b"gr\xfcn", "").unwrap_err().contains("is not UTF-8"));
+        assert_eq!(decode(b"gr\xfcn", "text/plain; charset=\"iso-8859-1\"").unwrap(), "gr\u{fc}n");
+        assert_eq!(decode("\u{fc}".as_bytes(), "application/json; charset=iso-8859-1").unwrap(), "\u{fc}");
     }
 
     proptest! {
@@ -200,7 +200,7 @@ mod tests {
             let marked = format!("\u{feff}{text}");
             let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             for bytes in [text.as_bytes(), marked.as_bytes(), &utf16] {
-                prop_assert_eq!(&decode(bytes).unwrap(), &text);
+                prop_assert_eq!(&decode(bytes, "").unwrap(), &text);
             }
         }
     }

@@ -22,13 +22,9 @@ fn press() -> Columns {
 
 /// The rows as `1.5 2 | 3 4`, or the error.
 fn shown(bytes: &[u8], content_type: &str, columns: &Columns, decimal: Option<Decimal>) -> String {
-    let value = |value: &Value| match value {
-        Value::Float(float) => float.to_string(),
-        Value::Integer(integer) => integer.to_string(),
-        Value::Text(text) => text.clone(),
-    };
     let rows = read(bytes, content_type, columns, decimal).map(|rows| {
-        let rows = rows.iter().map(|row| row.values.iter().map(value).collect::<Vec<_>>().join(" "));
+        let rows =
+            rows.iter().map(|row| row.values.iter().map(Value::to_string).collect::<Vec<_>>().join(" "));
         rows.collect::<Vec<_>>().join(" | ")
     });
     rows.unwrap_or_else(|error| format!("error: {error}"))
@@ -57,12 +53,12 @@ fn csv_gives_the_same_rows_however_it_was_saved() {
         clean.clone(),
         german.clone(),
         clean.replace(',', "\t"),
-        clean.replace(',', " , "),
+        clean.replace(',', " , ").replace(" früh ", "früh").replace(" late ", "late"),
         clean.replace('\n', ",\n"),
-        clean.replace("ü", "u\u{308}"),
+        clean.replace("count", " \"count\"").replace("1200", " \"1200\"").replace("A1", "\"A1\" "),
         clean.replace("-3", "\u{2212}3.0").replace("1234.5", "1.2345E+03"),
         clean.replace("true", "WAHR").replace("false", "FALSE").replace(",,", ",#N/A,"),
-        clean.replace("1234.5", " \"1,234.5\"").replace("A2", "\n  \n\"A\n\"\"2\""),
+        clean.replace("1234.5", "\"1,234.5\"").replace("A2", "\n  \n\"A\n\"\"2\""),
         german.replace("1234,5", "1.234,5"),
         german.replace("1234,5", "1\u{a0}234,5").replace("1200", "1'200"),
         format!("sep=;\n{german};;;;\n;;;;\n"),
@@ -94,12 +90,16 @@ fn an_empty_row_keeps_its_place_unless_it_is_at_the_end() {
 }
 
 #[test]
-fn windows_1252_is_read_where_it_is_certain_or_declared() {
+fn a_code_page_is_read_only_where_it_is_declared() {
     let file = |shift: &[u8]| [b"Temp (\xb0C);count;shift;1st run\r\n1,5;2;", shift, b";1\r\n"].concat();
-    assert_eq!(shown(&file(b"fr\xfch"), "", &press(), None), "1.5 2 früh 1");
-    let guessed = shown(&file(b"c\x9cur"), "text/csv; charset=windows-1250", &press(), None);
-    assert!(guessed.starts_with("error: line 2, column \"shift\": the file is not UTF-8"), "{guessed}");
-    assert_eq!(shown(&file(b"c\x9cur"), "text/csv; charset=windows-1252", &press(), None), "1.5 2 cœur 1");
+    let undeclared = shown(&file(b"fr\xfch"), "text/csv", &press(), None);
+    assert!(undeclared.starts_with("error: the table is not UTF-8: line 1"), "{undeclared}");
+    assert!(undeclared.ends_with("charset=NAME"), "{undeclared}");
+    for (charset, shift) in [("windows-1252", "cœur"), ("windows-1250", "cśur"), ("\"windows-1251\"", "cњur")]
+    {
+        let content_type = format!("text/csv; header=present; charset={charset}");
+        assert_eq!(shown(&file(b"c\x9cur"), &content_type, &press(), None), format!("1.5 2 {shift} 1"));
+    }
 }
 
 #[test]
@@ -116,6 +116,13 @@ fn a_faulty_row_is_rejected_with_line_and_column() {
         ("A3,1,5,1,x,", "line 4 has 6 cells instead of 5"),
         ("A3,1,1", "line 4 has only 3 of 5 cells"),
         ("\"A3,1,1,x,1\nA4,1,1,x,1", "line 4, column 1: the quote is never closed"),
+        ("\"A3,1,1,x,1\n\"A4\",1,1,x,1", "line 4, column 1: the quote is never closed"),
+        ("A3,1,1,x,\"1", "line 4, column 5: the quote is never closed"),
+        ("\nA3,\"1\"5,1,x,1", "line 5, column 2: the quote is never closed"),
+        ("Gesamtergebnis,1,1,x,1", "line 4 begins with \"Gesamtergebnis\""),
+        ("合計,1,1,x,1", "line 4 begins with \"合計\""),
+        ("ИТОГО:,1,1,x,1", "line 4 begins with \"ИТОГО:\""),
+        ("Average,1,1,x,1", "line 4 begins with \"Average\""),
         ("Total,1,1,x,1", "line 4 begins with \"Total\""),
     ] {
         check(&press(), &[(&format!("{HEADER}\r\n{DATA}{row}"), &format!("error: {expected}"))]);
@@ -145,7 +152,7 @@ fn without_names_only_the_exact_number_of_columns_is_read() {
         &[
             ("1,2,3\n4,,6", "1 2 3 | 4 NaN 6"),
             ("1,5;2,5;3", "1.5 2.5 3"),
-            ("Report,,\nx,y,z\n1,2,3", "1 2 3"),
+            ("Report,,\nx,y,z\n1,2,3", "error: line 2 is a header, but"),
             ("id,x,y,z\n7,1,2,3", "error: line 1 has 4 columns, but the model takes 3 by position"),
             (",x,y,z\n0,1,2,3", "error: line 1 has 4 columns"),
             ("1,oops,3\n4,5,6", "error: line 1, column 2: \"oops\" is not a number"),
@@ -157,7 +164,11 @@ fn without_names_only_the_exact_number_of_columns_is_read() {
     );
     check(
         &model(&[], &[Fp32]),
-        &[("x\n1.5", "1.5"), ("1,5", "error: line 1 has 2 columns"), (r#"{"x":1}"#, "1")],
+        &[
+            ("x\n1.5", "error: line 1 is a header"),
+            ("1,5", "error: line 1 has 2 columns"),
+            (r#"{"x":1}"#, "1"),
+        ],
     );
     check(&model(&[], &[Bytes]), &[("note\nloud", "error: line 1 may be a header or data")]);
     check(&model(&["400", "410"], &[Fp32; 2]), &[("400,420\n1,2", "error: line 1 lacks the column \"410\"")]);
@@ -223,6 +234,7 @@ fn other_files_are_named() {
 fn rows_are_limited() {
     let columns = model(&[], &[Fp32]);
     assert_eq!(read("1\n".repeat(ROWS_MAX).as_bytes(), "", &columns, None).unwrap().len(), ROWS_MAX);
+    assert!(rejection(",".repeat(5 << 20).as_bytes()).unwrap().contains("more than 65536 columns"));
     for text in ["1\n".repeat(ROWS_MAX + 1), format!("[{}[1]]", "[1],".repeat(ROWS_MAX))] {
         assert!(shown(text.as_bytes(), "", &columns, None).contains("more than 100000 rows"));
     }
@@ -250,13 +262,24 @@ proptest! {
 
     #[test]
     fn records_are_what_another_library_wrote(
-        rows in prop::collection::vec(prop::collection::vec("[aü\",;][aü\",;\t\n ]{0,4}[aü\",;]", 3), 1..5),
+        rows in prop::collection::vec(prop::collection::vec("[aü\",;\t\n ]{0,3}[aü\",;][aü\",;\t\n ]{0,3}", 3), 1..5),
         delimiter in prop::sample::select(b",;\t".to_vec()),
         style in prop::sample::select(vec![csv::QuoteStyle::Always, csv::QuoteStyle::Necessary]),
     ) {
         let text = String::from_utf8(written(&rows, delimiter, style)).unwrap();
-        let records: Vec<_> = Records::new(&text, 1, delimiter.into()).map(|record| record.unwrap().cells).collect();
+        let records: Vec<_> = Records::new(&text, 1, delimiter).read().map(|record| record.unwrap().cells).collect();
         prop_assert_eq!(records, rows);
+    }
+
+    #[test]
+    fn a_lost_closing_quote_never_loses_a_row(
+        rows in prop::collection::vec(prop::collection::vec("[aü][aü ]{0,3}", 3), 1..5),
+        which: prop::sample::Index,
+    ) {
+        let mut text = String::from_utf8(written(&rows, b',', csv::QuoteStyle::Always)).unwrap();
+        let closing: Vec<_> = text.match_indices('"').skip(1).step_by(2).map(|(at, _)| at).collect();
+        text.remove(*which.get(&closing));
+        prop_assert!(Records::new(&text, 1, b',').read().any(|record| record.is_err()), "{text}");
     }
 
     #[test]
@@ -285,7 +308,7 @@ proptest! {
     }
 
     #[test]
-    fn no_input_panics(text in "(sep=.\n|a[,;]b\n|\\[|\\{\"rows\":)?[ab01ü,;.e\"\n\r\t \\[\\]{}:-]{0,40}", bytes: Vec<u8>) {
+    fn no_input_panics(text in "(sep=.\n|a[,;]b\n|\\[|\\{\"rows\":)?[ab01ü\u{feff},;.e\"\n\r\t \\[\\]{}:-]{0,40}", bytes: Vec<u8>) {
         drop((rejection(text.as_bytes()), rejection(&bytes)));
     }
 }

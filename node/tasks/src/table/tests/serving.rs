@@ -2,7 +2,11 @@
 
 use std::{cell::Cell, path::Path, sync::Arc, time::Duration};
 
-use lineside_node_repository::{Signature, scan::ScannedModel, settings::Folder};
+use lineside_node_repository::{
+    Signature,
+    scan::{GraphAnalysis, ScannedModel},
+    settings::Folder,
+};
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_wire::{
     Datatype, Fault, FaultCode, Parameter, Tensor, TensorSpec, bytes_elements, bytes_tensor, chunks,
@@ -51,6 +55,12 @@ fn forest() -> Model {
     classifier(|row| (if row[0] > 0.5 { 7 } else { 2 }, vec![1.0 - row[0], row[0]]))
 }
 
+/// The second column has the categories 0 and 3.
+fn with_categories(mut model: Model) -> Model {
+    model.graph.metadata.insert("categories".to_owned(), "0 3".to_owned());
+    model
+}
+
 impl Session for Model {
     fn signature(&self) -> &Signature {
         &self.signature
@@ -82,11 +92,17 @@ impl Model {
     fn load(&mut self, settings: &str) -> Result<TableHandler, String> {
         let home = tempfile::tempdir().unwrap();
         let folder = Folder::new(home.path(), &home.path().join("m.onnx"), Path::new("m.toml")).unwrap();
+        let mut analysis = GraphAnalysis::default();
+        if let Some(categories) = self.graph.metadata.get("categories") {
+            analysis
+                .categories
+                .insert(("X".to_owned(), 1), categories.split(' ').map(str::to_owned).collect());
+        }
         let model = ModelContext {
             signature: &self.signature,
             folder: &folder,
             graph: &self.graph,
-            analysis: &Default::default(),
+            analysis: &analysis,
         };
         assert!(Table::is_implied(model));
         let mut table: Table = toml::from_str(settings).unwrap();
@@ -201,7 +217,22 @@ fn missing_values_reach_only_a_model_that_handles_them() {
 
 #[test]
 fn an_unknown_category_is_traced_to_its_line() {
-    assert_begins(&forest().predict("", "0,0\n0,0\n0,0\n0,99\n0,0"), "line 4 has a category");
+    let error = with_categories(forest()).predict("", "0,0\n0,0\n0,0\n0,99\n0,0");
+    assert_begins(&error, "line 4, column 2: \"99\" is a category that the model was not trained on");
+}
+
+#[test]
+fn a_row_with_an_ignored_category_reports_it_and_does_not_pass() {
+    let response =
+        with_categories(forest()).predict("columns = ['p', 'q']\nverdict.ok = ['2']", "0,3.0\n0,4");
+    let [known, unknown] = [0, 1].map(|at| &response["rows"][at]);
+    assert_eq!((known.get("unknown_categories"), &known["verdict"]), (None, &json!("OK")));
+    assert_eq!((&unknown["unknown_categories"], &unknown["label"]), (&json!({"q": "4"}), &json!("2")));
+    assert_eq!([&unknown["verdict"], &response["verdict"]], ["NOK"; 2]);
+    assert_eq!(
+        with_categories(regressor(|_| (0, vec![1.0]))).predict("", "0,3.5"),
+        json!({"rows": [{"value": 1.0, "unknown_categories": {"2": "3.5"}}]})
+    );
 }
 
 #[test]
