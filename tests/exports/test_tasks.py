@@ -29,7 +29,7 @@ def test_results_equal_the_makers(member, recipe):
 @models("minilm-quantized")
 def test_a_vector_does_not_depend_on_its_batch(member, recipe):
     _, cases = references.load(recipe.reference)
-    embed = lambda texts: member.call("/v1/embeddings", {"model": recipe.name, "input": texts})["data"]
+    embed = lambda texts: member.call("/v1/embeddings", {"model": recipe.name, "input": texts, "truncate": True})["data"]
     for texts in (case["embed"]["input"] for case in cases):
         for text, in_batch in zip(texts, embed(texts), strict=True):
             # A dynamically quantised graph that runs a batch differs by 0.02.

@@ -173,7 +173,8 @@ def assert_equals_reference(member: Member, file: Path) -> None:
     for number, case in enumerate(cases):
         try:
             if "embed" in case:
-                data = member.call("/v1/embeddings", {"model": file.stem} | case["embed"])["data"]
+                # The libraries truncate a long text.
+                data = member.call("/v1/embeddings", {"model": file.stem, "truncate": True} | case["embed"])["data"]
                 comparison.each(comparison.embedding)([item["embedding"] for item in data], case["expected"])
             else:
                 comparison.response(predict(member, file.stem, case), case["expected"])

@@ -5,7 +5,7 @@ import shutil
 import pytest
 from harness import ROOT, Member, copy_models
 
-TEXT = {"model": "embed", "input": "the bearing is hot " * 400}
+TEXT = {"model": "embed", "input": "the bearing is hot " * 400, "truncate": True}
 CHAT = {"model": "spell", "messages": [{"role": "user", "content": "abc"}], "temperature": 0, "max_tokens": 12}
 TRAY = (ROOT / "models/samples/tray-inspection/good.png").read_bytes()
 FINDER = "/v2/models/part-finder/predict"
@@ -55,6 +55,7 @@ def test_a_version_in_the_query_runs(member):
         (FINDER, "conf=0.9", "threshold"),
         (FINDER, "treshold=0.9", "threshold"),
         ("/v1/embeddings", {"truncate": False}, "truncate"),
+        ("/v1/embeddings", {"truncate": None}, "truncate"),
         ("/v1/embeddings", {"normalize": False}, "normalize"),
         ("/v1/chat/completions", {"presense_penalty": 0.5}, "presence_penalty"),
     ],

@@ -124,6 +124,13 @@ def test_embeddings(edge, hq, to_hq, protocol):
     assert raw.headers["x-lineside-source"] == "hq/embed"
 
 
+def test_an_upstream_truncates_a_long_text_where_a_node_would(edge, to_hq):
+    to_hq(route("remote", "missing", model="embed"), protocol="lineside")
+    body = {"model": "remote", "input": "bearing " * 2000}
+    requests = [("/v1/embeddings", body), ("/v1/embeddings", body | {"truncate": True}), ("/api/embed", body)]
+    assert [edge.post(*request).status for request in requests] == [400, 200, 200]
+
+
 @pytest.mark.parametrize("protocol", ["lineside", "openai"])
 def test_generations(edge, hq, to_hq, protocol):
     to_hq(route("remote", "missing", model="talk"), protocol=protocol)

@@ -33,6 +33,9 @@ impl Task {
     /// Another input of [`Task::Embed`]: BYTES of shape `[n]`, each element the ids of one text's tokens as
     /// little-endian `u32`s.
     pub const TOKENS: &str = "tokens";
+    /// Parameter of [`Task::Embed`]: whether a long text is truncated if neither the parameter `truncate` nor the model's
+    /// settings say. True if absent. Earlier releases ignore it.
+    pub const TRUNCATE_DEFAULT: &str = "truncate_default";
     /// Output of [`Task::Embed`].
     pub const EMBEDDING: &str = "embedding";
     /// Output of [`Task::Embed`]: the tokens of each text.

@@ -35,7 +35,7 @@ use crate::{
     error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
-    parameters::{only_input, wanted, whole},
+    parameters::{flag, only_input, wanted, whole},
     text::{
         Row, TEXTS_MAX, TextModel, document::check_response, files::POOLING_FILE, implied, prepare_each,
         tokenizer::Sequence,
@@ -50,6 +50,7 @@ struct Embedder {
     model: TextModel,
     prompts: Prompts,
     check_token_ids: bool,
+    truncate: Option<bool>,
     /// Their vectors are concatenated.
     pooling: Vec<Pooling>,
     steps: Vec<Step>,
@@ -130,11 +131,8 @@ impl Handler for Embedder {
         if let Some(width) = self.width {
             check_dimensions(dimensions, width).map_err(invalid)?;
         }
-        let truncate = match params.parameters.get("truncate") {
-            None => true,
-            Some(Parameter::Bool(truncate)) => *truncate,
-            Some(_) => return Err(invalid("the parameter truncate must be true or false".to_owned())),
-        };
+        let by_default = flag(params, Task::TRUNCATE_DEFAULT)?.unwrap_or(true);
+        let truncate = flag(params, "truncate")?.or(self.truncate).unwrap_or(by_default);
         let name = match params.parameters.get("prompt") {
             None => None,
             Some(Parameter::Text(name)) => Some(name.as_str()),
@@ -172,6 +170,7 @@ impl Embedder {
             prompts: Prompts::new(settings, &model.tokenizer)?,
             model,
             check_token_ids: settings.check_token_ids,
+            truncate: settings.truncate,
             pooling,
             steps,
             normalize: settings.normalize != Some(false),

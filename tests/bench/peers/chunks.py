@@ -65,7 +65,7 @@ def body(count: int) -> bytes:
     chance = random.Random(1)
     texts = [" ".join(chance.choices(WORDS, k=chance.randint(4, 60))) for _ in range(count)]
     # OpenAI's client asks for base64 too.
-    return json.dumps({"model": MODEL, "input": texts, "encoding_format": "base64"}).encode()
+    return json.dumps({"model": MODEL, "input": texts, "encoding_format": "base64", "truncate": True}).encode()
 
 
 def embed(gateway: Member, texts: bytes) -> tuple[float, int, bytes]:

@@ -86,7 +86,7 @@ def text_cases(models: Path) -> Iterator[Case]:
     for fewest, most, target in LENGTHS:
         texts = [" ".join(chance.choices(WORDS, k=chance.randint(fewest, most))) for _ in range(TEXTS)]
         # OpenAI's client asks for base64 too.
-        body = json.dumps({"model": "sentences", "input": texts, "encoding_format": "base64"}).encode()
+        body = json.dumps({"model": "sentences", "input": texts, "encoding_format": "base64", "truncate": True}).encode()
         request = post("/v1/embeddings", body, "Content-Type: application/json")
         name, script = f"{TEXTS} texts of {fewest} to {most} words, MiniLM", partial(embed_texts, models / "sentences", texts)
         # The model quantises its activations per run, so a vector depends a little on the texts that share its run.

@@ -95,7 +95,7 @@ impl EmbeddingsRequest {
             model: fields.model,
             input: json.slice_ref(fields.input.get().as_bytes()),
             encoding: encoding(fields.encoding_format.as_deref())?,
-            options: EmbedOptions::read(OWN_FIELDS, json)?,
+            options: EmbedOptions { truncates_by_default: false, ..EmbedOptions::read(OWN_FIELDS, json)? },
         })
     }
 
@@ -239,6 +239,8 @@ pub(crate) struct EmbedOptions {
     dimensions: Option<u32>,
     /// Whether a text that is too long for the model is truncated or rejected.
     truncate: Option<bool>,
+    /// Applies if the model does not say either. Ollama truncates, and OpenAI rejects.
+    truncates_by_default: bool,
     normalize: Option<bool>,
     /// The name of the model's prompt that is prepended to each text.
     prompt: Option<String>,
@@ -277,6 +279,7 @@ impl EmbedOptions {
             version: given.version,
             dimensions: given.dimensions.or(given.output_dimension).or(given.output_dimensionality),
             truncate: truncate.transpose()?,
+            truncates_by_default: true,
             normalize: given.normalize.or(given.normalized),
             prompt: prompt(given.prompt_name, given.input_type.as_deref())?,
             ignored,
@@ -293,6 +296,8 @@ impl EmbedOptions {
         }
         if let Some(truncate) = self.truncate {
             parameters.insert("truncate".to_owned(), Parameter::Bool(truncate));
+        } else if !self.truncates_by_default {
+            parameters.insert(Task::TRUNCATE_DEFAULT.to_owned(), Parameter::Bool(false));
         }
         if let Some(prompt) = self.prompt.clone() {
             parameters.insert("prompt".to_owned(), Parameter::Text(prompt));

@@ -34,6 +34,7 @@ pub(super) fn schemas() -> Value {
                 "description": "base64 encodes the vector as little-endian 32-bit floats.",
             },
             "dimensions": {"type": "integer", "minimum": 1, "description": "The number of dimensions of each embedding."},
+            "truncate": {"type": "boolean", "description": "Whether a text that is too long is truncated instead of rejected; default: the model's setting, else false."},
             "prompt_name": text("The model's prompt that goes before each text, such as query or document."),
             "input_type": text("The same; search_query means query, and passage or search_document mean document."),
             "user": text("Ignored."),

@@ -102,14 +102,21 @@ fn encode(
         None | Some(ModelVersion::ONLY) => {}
         Some(_) => return Err("OpenAI's protocol has no versions: leave the version out".to_owned()),
     }
+    // Unlike the task, `/v1/embeddings` does not truncate by default.
+    if protocol == Protocol::Lineside && !params.parameters.contains_key(Task::TRUNCATE_DEFAULT) {
+        fields["truncate"] = true.into();
+    }
     for (name, value) in &params.parameters {
         match (name.as_str(), value) {
             ("dimensions", Parameter::Integer(count @ 1..)) => fields["dimensions"] = json!(count),
             ("prompt", Parameter::Text(prompt)) if protocol == Protocol::Lineside => {
                 fields["prompt_name"] = json!(prompt);
             }
-            // A server truncates a long text or rejects it. None can be told not to truncate.
-            ("truncate", Parameter::Bool(true)) => {}
+            ("truncate", Parameter::Bool(truncate)) if protocol == Protocol::Lineside => {
+                fields["truncate"] = json!(truncate);
+            }
+            // Another server truncates a long text or rejects it, and cannot be told which.
+            ("truncate", Parameter::Bool(true)) | (Task::TRUNCATE_DEFAULT, _) => {}
             _ => {
                 return Err(format!(
                     "OpenAI's protocol cannot carry the parameter {name} with this value: leave it out"

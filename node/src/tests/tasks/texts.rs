@@ -360,3 +360,23 @@ async fn who_wants_no_text_cut_is_told_which_is_too_long() {
     );
     refused(&embed(&texts, Parameter::Unsigned(0)).await.unwrap_err(), "true or false");
 }
+
+#[tokio::test]
+async fn truncation_is_decided_by_the_request_then_the_model_then_the_protocol() {
+    let by_default = ("truncate_default", false);
+    for (setting, parameters, is_truncated) in [
+        ("", &[][..], true),
+        ("", &[by_default], false),
+        ("truncate = true", &[by_default], true),
+        ("truncate = false", &[], false),
+        ("truncate = false", &[("truncate", true)], true),
+    ] {
+        let home = lexicon(&format!("[embed]\nmax_tokens = 2\n{setting}\n"), true);
+        let request = Request::of("lexicon").texts(&["weld seam pore"]);
+        let request = parameters
+            .iter()
+            .fold(request, |request, (name, is)| request.parameter(name, Parameter::Bool(*is)));
+        let response = start_node(home.path()).await.send(request).await;
+        assert_eq!(response.is_ok(), is_truncated, "{setting} {parameters:?}");
+    }
+}

@@ -30,6 +30,7 @@ pub(crate) struct Embed {
     pub(crate) default_prompt: Option<String>,
     pub(crate) include_prompt: Option<bool>,
     pub(crate) check_token_ids: bool,
+    pub(crate) truncate: Option<bool>,
 }
 
 impl Default for Embed {
@@ -49,6 +50,7 @@ impl Default for Embed {
             default_prompt: None,
             include_prompt: None,
             check_token_ids: true,
+            truncate: None,
         }
     }
 }
@@ -160,7 +162,7 @@ impl Embed {
         self.text().rows(vector.into_iter().chain(self.input_rows()))
     }
 
-    fn input_rows(&self) -> [Row; 5] {
+    fn input_rows(&self) -> [Row; 6] {
         [
             open(
                 "prefix",
@@ -194,6 +196,13 @@ impl Embed {
                 "check_token_ids",
                 self.check_token_ids,
                 "Reject token ids that lack the model's special tokens.",
+            ),
+            open(
+                "truncate",
+                written(self.truncate),
+                "false at /v1/embeddings, else true",
+                "true",
+                "Whether a text above `max_tokens` is truncated or rejected, unless the request says.",
             ),
         ]
     }

@@ -99,6 +99,7 @@ pub(super) const EMBED: &[Param] = &[
         "The model's prompt that goes before each text, such as query or document.",
     ),
     optional("dimensions", "Count", "The number of dimensions of each embedding."),
+    optional("truncate", "Flag", "With true, a text that is too long is truncated instead of rejected."),
     optional("encoding_format", "Text", "float or base64; default: float."),
     TIMEOUT,
     TRACEPARENT,
