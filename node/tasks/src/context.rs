@@ -23,6 +23,8 @@ pub struct TaskContext<'a> {
     pub(crate) session: &'a mut dyn Session,
     /// Whether a task may join or cut rows. `Tasks` sets it.
     pub(crate) has_independent_rows: bool,
+    /// Whether the probe rejects a tokenizer that may be another model's, or only warns. `Tasks` sets it.
+    pub(crate) rejects_doubtful_tokenizer: bool,
     /// Whether anybody still waits.
     wanted: &'a dyn Fn() -> Result<(), Fault>,
     runs: Vec<Run>,
@@ -32,7 +34,14 @@ pub struct TaskContext<'a> {
 
 impl<'a> TaskContext<'a> {
     pub fn new(session: &'a mut dyn Session, wanted: &'a dyn Fn() -> Result<(), Fault>) -> Self {
-        Self { session, has_independent_rows: true, wanted, runs: Vec::new(), prepared: Duration::ZERO }
+        Self {
+            session,
+            has_independent_rows: true,
+            rejects_doubtful_tokenizer: false,
+            wanted,
+            runs: Vec::new(),
+            prepared: Duration::ZERO,
+        }
     }
 
     pub fn into_runs(self) -> Vec<Run> {

@@ -136,8 +136,11 @@ impl Tasks {
     pub fn probe(&mut self, session: &mut dyn Session) -> Result<Vec<String>, SettingError> {
         let (mut warnings, mut turn) = (Vec::new(), TaskContext::new(session, &|| Ok(())));
         turn.has_independent_rows = self.has_independent_rows;
-        for LoadedTask { handler, .. } in &mut self.loaded {
-            let handler = Arc::get_mut(handler).expect("no request is accepted before the model serves");
+        for task in &mut self.loaded {
+            turn.rejects_doubtful_tokenizer =
+                !task.handler.output().verdicts.is_empty() && !task.is_written(task.section, "tokenizer");
+            let handler =
+                Arc::get_mut(&mut task.handler).expect("no request is accepted before the model serves");
             warnings.extend(handler.probe(&mut turn)?);
         }
         Ok(warnings)

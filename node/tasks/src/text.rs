@@ -206,16 +206,19 @@ impl TextModel {
             );
             return Err(SettingError::new(self.keys.tokenizer, text));
         }
-        // Only a warning: a tokenizer that was reduced to one language is right and looks the same. A model that takes
-        // any number has no table.
+        // A tokenizer that was reduced to one language is right and looks the same. A model that takes any number has no
+        // table.
         let knows_more =
             run(count.saturating_mul(VOCABULARY_RATIO_MAX)).is_ok() && run(i32::MAX.unsigned_abs()).is_err();
-        Ok(knows_more.then(|| {
-            format!(
-                "the tokenizer has {count} tokens, and the model knows more than {VOCABULARY_RATIO_MAX} times as many: \
-                 check whether it is another model's"
-            )
-        }))
+        let warning = format!(
+            "the tokenizer has {count} tokens, and the model knows more than {VOCABULARY_RATIO_MAX} times as many: \
+             check whether it is another model's"
+        );
+        if knows_more && turn.rejects_doubtful_tokenizer {
+            let remedy = "A verdict needs the right one: if this is, name its file with this key";
+            return Err(SettingError::new(self.keys.tokenizer, format!("{warning}. {remedy}")));
+        }
+        Ok(knows_more.then_some(warning))
     }
 
     fn outputs(

@@ -1,7 +1,8 @@
 //! Named entities, as transformers' pipeline finds them with `aggregation_strategy="first"`.
 //!
 //! A word has the best label of its first token. Neighbouring words of one type form an entity, unless the later one is
-//! tagged `B-`.
+//! tagged `B-`. Unlike there, any space or punctuation ends a word, and in scripts without spaces each token is one, as
+//! with `"simple"`.
 
 use std::ops::{Not, Range};
 

@@ -8,6 +8,7 @@ mod overrides;
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::guarded;
 use tokenizers::{Encoding, Model as _, ModelWrapper, PostProcessor as _, Token, Tokenizer};
+use unicode_normalization_alignments::char::is_combining_mark;
 
 use super::{
     files::{TokenName, TokenizerConfig},
@@ -136,15 +137,14 @@ impl TextTokenizer {
             _ => None,
         };
         let marks_subwords = subword_prefix.is_some_and(|prefix| !prefix.is_empty());
-        let spaces: Vec<bool> = text.chars().map(|character| character == ' ').collect();
-        let is_space = |at: usize| spaces.get(at) == Some(&true);
+        let characters: Vec<char> = text.chars().collect();
         let span = |((id, token), &(start, end)): ((&u32, &String), &(usize, usize))| {
-            // The rules of transformers' pipeline: a mark such as "##" makes a token longer than its span. Without
-            // marks, only a space begins a word.
-            let continues = if marks_subwords {
-                token.chars().count() != end.saturating_sub(start)
-            } else {
-                start > 0 && !is_space(start - 1) && !is_space(start)
+            let continues = match characters.get(start.saturating_sub(1)..=start) {
+                Some(&[before, first]) if is_unspaced(before) || is_unspaced(first) => false,
+                // As in transformers' pipeline: a mark such as "##" makes a token longer than its span.
+                _ if marks_subwords => token.chars().count() != end.saturating_sub(start),
+                Some(&[before, first]) => is_in_word(before) && is_in_word(first),
+                _ => false,
             };
             Span { start, end, is_subword: continues && Some(*id) != self.unknown_id }
         };
@@ -255,6 +255,19 @@ fn longest_first((first, second): (usize, usize), room: usize) -> (usize, usize)
     if first > second { (room - shorter, shorter) } else { (shorter, room - shorter) }
 }
 
+fn is_in_word(character: char) -> bool {
+    character.is_alphanumeric() || is_combining_mark(character)
+}
+
+/// Whether a character is of a script without spaces, where any token may begin a word: Thai, Lao, Tibetan, Burmese,
+/// Khmer, Chinese or Japanese.
+fn is_unspaced(character: char) -> bool {
+    matches!(
+        u32::from(character),
+        0xe00..=0x109f | 0x1780..=0x17ff | 0x2e80..=0x9fff | 0xf900..=0xfaff | 0xff66..=0xff9f | 0x2_0000..=0x3_ffff
+    )
+}
+
 fn encoding(ids: &[u32], type_id: u32) -> Encoding {
     Encoding::from_tokens(ids.iter().map(|id| Token::new(*id, String::new(), (0, 0))).collect(), type_id)
 }
@@ -316,6 +329,31 @@ mod tests {
             assert!(tokenizer.given(foreign, true).unwrap_err().contains("check_embedding_ctx_length=False"));
         }
         assert_eq!(tokenizer.given(&[4, 5], false).unwrap().0.ids, [4, 5]);
+    }
+
+    #[test]
+    fn a_word_ends_at_any_space_or_punctuation_and_with_each_token_of_an_unspaced_script() {
+        let pieces = ["<unk>", "▁", "▁of", "Ac", "me", "(", ")", "\u{301}", "昨日", "名古", "屋", "ที่"];
+        let metaspace =
+            json!({"type": "Metaspace", "replacement": "▁", "prepend_scheme": "always", "split": true});
+        let file = json!({
+            "pre_tokenizer": {"type": "Sequence", "pretokenizers": [{"type": "WhitespaceSplit"}, metaspace]},
+            "model": {"type": "Unigram", "unk_id": 0, "vocab": pieces.map(|piece| (piece, -1.0))},
+        });
+        let unmarked =
+            TextTokenizer { tokenizer: file.to_string().parse().unwrap(), ..tokenizer(16, json!({})) };
+        for (text, expected) in [
+            ("of Acme", &[0, 3][..]),
+            ("of\nAcme\tAcme\u{301}", &[0, 3, 8]),
+            ("(Acme)", &[0, 1, 5]),
+            ("昨日名古屋Acmeที่", &[0, 2, 4, 5, 9]),
+        ] {
+            let spans = unmarked.spans(text).unwrap().1;
+            let mut starts: Vec<_> =
+                spans.iter().filter(|span| !span.is_subword).map(|span| span.start).collect();
+            starts.dedup();
+            assert_eq!(starts, expected, "{text}");
+        }
     }
 
     proptest! {
