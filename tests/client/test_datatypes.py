@@ -41,6 +41,19 @@ def test_models_are_listed_and_described(client, press):
             call()
 
 
+class Frame:
+    """What matters of pandas' DataFrame and Series."""
+
+    astype = None
+
+    def to_numpy(self):
+        return np.array([1.0, 2.0])
+
+
+def test_a_data_frame_is_sent_as_its_array(client):
+    assert add(client, Frame()) == [2, 4]
+
+
 def test_lists_reach_every_datatype(client):
     inputs = {name: ["é"] if spec.datatype == "BYTES" else [0, 1] for name, spec in client.get_model("echo").inputs.items()}
     outputs = {name: tensor.tolist() for name, tensor in client.infer("echo", inputs).outputs.items()}

@@ -106,6 +106,8 @@ class Api:
         """
         path, left = _model_path(model, version), self.timeout if timeout is None else _seconds(timeout)
         deadline = self.failover.clock() + left
+        # A data frame has no single dtype, and its `values` is no method.
+        inputs = {name: value.to_numpy() if hasattr(value, "to_numpy") else value for name, value in inputs.items()}
         datatypes = self._datatypes.get(path)
         # Any other array probably has the right datatype, and then needs no lookup.
         is_float64 = any(getattr(value, "dtype", None) == "float64" for value in inputs.values())
