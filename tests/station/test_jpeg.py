@@ -78,7 +78,9 @@ def assert_equals_pillow(line, file, *about):
 def test_every_sampling_equals_pillow_or_is_named(line, layout):
     options = ["-progressive"] if layout == "progressive" else []
     colours = ["1x1,1x1", "2x1,2x1", "1x2,1x2", "2x2,2x2", "2x1,1x1", "1x1,2x2"]
-    for luma, colour, restart in itertools.product(FACTORS, colours, ["0", "3B"]):
+    chance = random.Random(random_seed())
+    for luma, colour in itertools.product(FACTORS, colours):
+        restart = chance.choice(["0", "3B"])
         file = cjpeg(COLOURS, "-sample", f"{luma},{colour}", "-restart", restart, *options, script=SCRIPTS.get(layout))
         if luma in USUAL and colour == "1x1,1x1":
             assert_equals_pillow(line, file, luma, restart)

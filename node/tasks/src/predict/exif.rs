@@ -13,7 +13,7 @@ pub(super) fn orientation(exif: &[u8]) -> Option<u8> {
     let is_little_endian = exif.starts_with(b"II");
     let number = |at: usize, length: usize| {
         let bytes = exif.get(at..)?.get(..length)?.iter();
-        let append = |number: u32, byte: &u8| number << 8 | u32::from(*byte);
+        let append = |number: u32, byte: &u8| (number << 8) | u32::from(*byte);
         Some(if is_little_endian { bytes.rfold(0, append) } else { bytes.fold(0, append) })
     };
     let directory = number(4, 4)? as usize;
