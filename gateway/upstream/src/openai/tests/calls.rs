@@ -168,7 +168,7 @@ async fn embeddings_become_the_outputs_of_the_task() {
     let (params, payload) = embedding(Task::TEXT, [b"a", b"\"b\""], parameters.into());
     let reply =
         embed(&mock.upstream(Protocol::Lineside), &params, &payload, forwarding("big")).await.unwrap();
-    let sent = json!({"model": "big", "encoding_format": "base64", "dimensions": 2, "prompt_name": "query", "input": ["a", "\"b\""]});
+    let sent = json!({"model": "big", "encoding_format": "base64", "dimensions": 2, "prompt_name": "query", "truncate": true, "input": ["a", "\"b\""]});
     assert_eq!(mock.requests()[0].json(), sent);
     let outputs = split_tensors(reply.outputs, &reply.payload).unwrap();
     assert_eq!((outputs[0].name.as_str(), outputs[0].shape.dims()), (Task::EMBEDDING, &[2, 2][..]));
