@@ -215,6 +215,7 @@ MARKS_SETTINGS = """\
 [predict]
 channels = "gray"
 resize = "stretch"
+scale = 0.003921569
 boxes = "xyxy"
 boxes_output = "boxes"
 scores_output = "scores"

@@ -68,6 +68,7 @@ min_sharpness = 3.5
 size = [{COLOR_SIZE}, {COLOR_SIZE}]
 resize = "stretch"
 channels = "rgb"
+scale = 0.003921569
 softmax = true
 labels = {json.dumps(list(COLOURS))}
 

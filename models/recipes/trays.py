@@ -49,6 +49,7 @@ channels = "gray"
 resize = "fit"
 pad = [0, 0, 0]
 filter = "bilinear"
+scale = 0.003921569
 boxes = "xyxy"
 boxes_output = "boxes"
 scores_output = "scores"

@@ -18,7 +18,7 @@ use lineside_node_repository::{
     Files, ModelFormat, RejectedEntry, Scan, Signature, VersionId,
     gguf::GgufFacts,
     language_model::folder_of,
-    policy, scan,
+    normalisation, policy, scan,
     settings::{Settings, Source},
 };
 use lineside_node_runtime::{
@@ -214,6 +214,7 @@ fn opener(models: &Path, opening: &Opening) -> Result<ModelOpener, ExamineError>
         schema_trial: None,
         cache: None,
         line: Arc::default(),
+        legacy_models: Arc::default(),
     })
 }
 
@@ -366,6 +367,10 @@ fn examine_version(
         .then(|| declared_tasks(files, &scanned, &analysis))
         .flatten()
         .unwrap_or_default();
+    if let Err(error) = normalisation::check(&tasks.info()) {
+        let reason = read(&files.repository, &files.settings).map(|(source, _)| source.tell(&error));
+        return unavailable(number, reason.unwrap_or_else(|reason| reason));
+    }
     let facts = FileFacts {
         sha256: scanned.sha256,
         bytes: scanned.bytes,
@@ -415,7 +420,7 @@ fn check_graphless(repository: &Scan, files: &Files) -> Result<Signature, String
 
 /// Derives the tasks from the tensors that the graph declares. ONNX Runtime may infer more about the tensors, so
 /// settings that do not match them are not reported.
-fn declared_tasks(
+pub(crate) fn declared_tasks(
     files: &Files,
     graph: &scan::ScannedModel,
     analysis: &scan::GraphAnalysis,

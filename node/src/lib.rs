@@ -69,6 +69,7 @@
 //!     cluster: ClusterModels::default(),
 //!     rollouts: None,
 //!     load_check: None,
+//!     legacy_models: Default::default(),
 //! };
 //! let node = Node::start(config, id)?;
 //! let service = node.service(); // For the mesh, which serves peers with it.
@@ -88,6 +89,7 @@ mod examine;
 pub mod fuzzing;
 mod in_process;
 mod isolation;
+mod legacy_models;
 mod loaded_models;
 mod loader;
 mod model;
@@ -124,6 +126,7 @@ pub use examine::{
 };
 pub use in_process::InProcessCall;
 pub use isolation::{IsolationConfig, isolated};
+pub use legacy_models::LegacyModels;
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::settings::Precision;
 pub use lineside_node_repository::{

@@ -35,6 +35,7 @@ use crate::{
     cancellation::Canceller,
     elastic::Cores,
     isolation::{Isolation, IsolationConfig},
+    legacy_models::LegacyModels,
     loaded_models::LoadedModels,
     loader::{COMMANDS_MAX, Command, Loader, LoaderContext},
     opening::ModelOpener,
@@ -48,7 +49,7 @@ use crate::{
 };
 
 /// How a node runs models.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The model repository: `<name>/<version>/model.onnx` and `<name>.onnx`.
     pub models: PathBuf,
@@ -84,6 +85,8 @@ pub struct NodeConfig {
     pub rollouts: Option<PathBuf>,
     /// The check that a version must pass to be loaded; `None` allows all.
     pub load_check: Option<LoadCheck>,
+    /// The models that keep the normalisation of an earlier release.
+    pub legacy_models: Arc<LegacyModels>,
 }
 
 /// Why a node does not start.
@@ -161,7 +164,7 @@ impl Node {
     ) -> Result<Self, NodeError> {
         let NodeConfig { models, sessions, queue_max, adaptive, library, .. } = config;
         let NodeConfig { control, on_demand, memory_max, trial, schema_trial, isolation, cache, .. } = config;
-        let NodeConfig { cluster, rollouts, load_check, .. } = config;
+        let NodeConfig { cluster, rollouts, load_check, legacy_models, .. } = config;
         if let Err(error) = fs::read_dir(&models) {
             return Err(NodeError::Repository { path: models, error });
         }
@@ -204,6 +207,7 @@ impl Node {
                 schema_trial,
                 cache,
                 line: Arc::clone(texts.line()),
+                legacy_models,
             },
             loaded_models: Arc::clone(&loaded_models),
             canceller: Arc::clone(&canceller),

@@ -30,7 +30,7 @@ use lineside_node_repository::{
     Files, ModelFormat, gguf,
     language_model::folder_of,
     load_check::{CHANGED, ChangeDetector, CheckedFiles, OpenAttempt},
-    policy,
+    normalisation, policy,
     scan::{GraphAnalysis, ScannedModel},
     settings::{DeclaredTensors, NokDifference, SettingError, Settings, Source},
 };
@@ -51,8 +51,8 @@ pub(crate) use self::{
     tasks::ScannedVersion,
 };
 use crate::{
-    batcher::BatchRules, model::ReadyVersion, pipeline::StepSource, rollout::verdicts::VerdictLabels,
-    sequence::Sequences,
+    batcher::BatchRules, legacy_models::LegacyModels, model::ReadyVersion, pipeline::StepSource,
+    rollout::verdicts::VerdictLabels, sequence::Sequences,
 };
 
 /// Maximum attempts to open a version whose files keep changing between their check and their use.
@@ -74,6 +74,7 @@ pub(crate) struct ModelOpener {
     /// The cache directory for validation results, optimised models and compiled engines.
     pub(crate) cache: Option<PathBuf>,
     pub(crate) line: Arc<LineGate>,
+    pub(crate) legacy_models: Arc<LegacyModels>,
 }
 
 impl ModelOpener {
@@ -103,9 +104,10 @@ impl ModelOpener {
             source.warn(files.unread());
             settings.check(None).map_err(|error| source.tell(&error))?;
             self.give_way();
-            let (scanned, analysis) =
+            let (scanned, mut analysis) =
                 self.engine.analyze(&files.model, &settings.limits).map_err(|error| error.to_string())?;
             files.check_weights(&scanned.external)?;
+            self.legacy_models.apply(files, &mut analysis);
             let version = ScannedVersion {
                 repository: &self.repository,
                 files,
@@ -269,8 +271,9 @@ impl ModelOpener {
     }
 }
 
-/// Rejects a limit on the NOK share for a version that gives no verdicts.
+/// Rejects a verdict on a guessed normalisation, and a limit on the NOK share for a version that gives no verdicts.
 fn check_verdicts(ready: ReadyVersion, source: &Source) -> Result<ReadyVersion, String> {
+    normalisation::check(&ready.info.tasks).map_err(|error| source.tell(&error))?;
     if ready.settings.rollout_nok_difference.is_some() && VerdictLabels::of(&ready.info).is_empty() {
         let reason = "this model gives no verdict: define one, such as [predict.verdict], or remove this key";
         return Err(source.tell(&SettingError::new(NokDifference::KEY, reason)));

@@ -38,6 +38,7 @@ SETTINGS = """
 size = [96, 96]
 resize = "stretch"
 channels = "rgb"
+scale = 0.003921569
 softmax = false
 labels = ["good", "bad"]
 

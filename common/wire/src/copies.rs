@@ -215,6 +215,10 @@ pub struct ModelRemoval {
 pub struct ModelManifest {
     /// The files, sorted by path.
     pub files: Vec<ManifestFile>,
+    /// Whether the graph keeps the normalisation that an earlier release assumed. Only the response to
+    /// `models.manifest` says so, and that of an earlier release does not. It is not part of the hash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_legacy: Option<bool>,
 }
 
 /// One file of a version.
@@ -380,7 +384,7 @@ mod tests {
     #[test]
     fn a_manifest_comes_back_from_a_payload_and_nothing_else_does() {
         let file = ManifestFile { path: "version/model.onnx".to_owned(), bytes: 1, pieces: Vec::new() };
-        let manifest = ModelManifest { files: vec![file] };
+        let manifest = ModelManifest { files: vec![file], is_legacy: None };
         let payload = manifest.to_payload();
         assert_eq!(ModelManifest::from_payload(&payload), Ok(manifest));
         assert!(ModelManifest::from_payload(&payload[1..]).is_err());

@@ -94,6 +94,7 @@ const RULES: &[(&str, Rule)] = &[
     // Its absence would switch model sharing on.
     ("state/epoch", Rule::Alone),
     ("state/joined", Rule::Alone),
+    ("state/legacy-models", Rule::Alone),
     ("state/members", Rule::Alone),
     ("state/quality.json", Rule::Alone),
     ("state/record-gateways.json", Rule::Alone),

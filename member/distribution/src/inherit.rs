@@ -93,7 +93,7 @@ mod tests {
             "version/model.onnx.signature",
         ];
         let file = |path: &str| ManifestFile { path: path.to_owned(), bytes: 0, pieces: Vec::new() };
-        let base = ModelManifest { files: paths.map(file).into() };
+        let base = ModelManifest { files: paths.map(file).into(), is_legacy: None };
         inherited(&base, pushed).into_iter().map(|file| file.path.clone()).collect()
     }
 
@@ -108,7 +108,7 @@ mod tests {
             ["1_Pooling/config.json", "config.json", "modules.json", "preprocessor_config.json"];
         let paths = descriptions.iter().chain(&["2_Dense/model.safetensors", "model.onnx"]);
         let file = |path| ManifestFile { path: format!("version/{path}"), bytes: 0, pieces: Vec::new() };
-        let base = ModelManifest { files: paths.map(file).collect() };
+        let base = ModelManifest { files: paths.map(file).collect(), is_legacy: None };
         let bare = inherited(&base, &["version/model.onnx"]);
         assert!(bare.iter().map(|file| strip_version_dir(&file.path)).eq(descriptions));
         assert!(inherited(&base, &["version/model.onnx", "version/config.json"]).is_empty());
@@ -126,7 +126,7 @@ mod tests {
         let files = ["version/model.onnx", "version/model.wasm", "version/model.toml"];
         for (before, pushed) in files.iter().flat_map(|before| files.map(|pushed| (*before, pushed))) {
             let file = |path: &str| ManifestFile { path: path.to_owned(), bytes: 0, pieces: Vec::new() };
-            let base = ModelManifest { files: vec![file("model.toml"), file(before)] };
+            let base = ModelManifest { files: vec![file("model.toml"), file(before)], is_legacy: None };
             let inherits = before == pushed && pushed != files[2];
             assert_eq!(!inherited(&base, &[pushed]).is_empty(), inherits, "{pushed} after {before}");
         }

@@ -244,7 +244,7 @@ mod tests {
             bytes: *bytes,
             pieces: (0..bytes.div_ceil(u64::from(PIECE_BYTES))).map(|n| hash_of(&n.to_be_bytes())).collect(),
         };
-        ModelManifest { files: files.iter().map(file).collect() }
+        ModelManifest { files: files.iter().map(file).collect(), is_legacy: None }
     }
 
     #[test]

@@ -1,12 +1,14 @@
 //! Configures this member's node: its model repository, model control and validation.
 
+use std::sync::Arc;
+
 use lineside_certs::Identity;
 use lineside_member_control::{
     data_dir::state_directory,
     error::{FailureKind, MemberError, OrFail as _},
 };
 use lineside_node::{
-    ClusterModels, IsolationConfig, LoadCheck, ModelControl, Node, NodeConfig, SchemaValidator,
+    ClusterModels, IsolationConfig, LegacyModels, LoadCheck, ModelControl, Node, NodeConfig, SchemaValidator,
     runtime::RuntimeLibrary, validation::ValidationConfig,
 };
 
@@ -22,6 +24,7 @@ pub(crate) fn start_node(
     library: RuntimeLibrary,
     cluster: ClusterModels,
     load_check: Option<LoadCheck>,
+    legacy_models: Arc<LegacyModels>,
 ) -> Result<Node, MemberError> {
     tracing::debug!(library = %library.path.display(), origin = %library.origin, "ONNX Runtime found");
     if config.node.models.is_none() {
@@ -58,6 +61,7 @@ pub(crate) fn start_node(
         cluster,
         rollouts: Some(state_directory(config).join("rollouts.json")),
         load_check,
+        legacy_models,
     };
     Node::start(settings, identity.node()).or_fail(FailureKind::Failed, "cannot run models", "")
 }

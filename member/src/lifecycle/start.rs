@@ -36,7 +36,7 @@ use lineside_member_serving::{
 };
 use lineside_mesh::{AddressBook, Mesh};
 use lineside_node::{
-    LoadCheck, Node,
+    LegacyModels, LoadCheck, Node,
     runtime::{self, RuntimeLibrary},
 };
 use lineside_trust::Refusals;
@@ -131,6 +131,7 @@ fn assemble(
     let config = &settings.config;
     // Must run before the first start writes its state files.
     let shares = roles.node && models::shares(config);
+    let legacy_models = models::legacy_models(config);
     let token = options.first_token.then(|| bootstrap.first_token()).flatten();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
     let ca = CaHandle::start(LocalCa { authority, problem }, &credentials, config)?;
@@ -152,7 +153,7 @@ fn assemble(
         credentials,
         ca,
     };
-    let Models { node, distribution, check } = startup.open_models(library, shares)?;
+    let Models { node, distribution, check } = startup.open_models(library, shares, legacy_models)?;
     if let Some(node) = &node {
         node.set_run_memory_max(settings.run_memory_max.map(|size| size.0));
     }
@@ -252,16 +253,30 @@ struct Sockets {
 
 impl StartContext<'_> {
     /// Starts the node with the replicas from the previous run.
-    fn open_models(&self, library: Option<RuntimeLibrary>, shares: bool) -> Result<Models, MemberError> {
+    fn open_models(
+        &self,
+        library: Option<RuntimeLibrary>,
+        shares: bool,
+        legacy: Arc<LegacyModels>,
+    ) -> Result<Models, MemberError> {
         let Self { config, identity, .. } = *self;
         let catalog = shares.then(|| open_catalog(config, identity)).flatten();
         let mut replicas = catalog.as_ref().map(Catalog::at_start).unwrap_or_default();
         replicas.station_pins = lineside_member_control::models::station_pins(config);
         let check = config.node.signed_only.then(|| only_signed(self.credentials.clone()));
         let node = library
-            .map(|library| node_setup::start_node(config, identity, library, replicas, check.clone()))
+            .map(|library| {
+                node_setup::start_node(
+                    config,
+                    identity,
+                    library,
+                    replicas,
+                    check.clone(),
+                    Arc::clone(&legacy),
+                )
+            })
             .transpose()?;
-        let serve = |(catalog, node)| (catalog, PieceServer::new(node, config.node.share_rate.0));
+        let serve = |(catalog, node)| (catalog, PieceServer::new(node, legacy, config.node.share_rate.0));
         Ok(Models { distribution: catalog.zip(node.clone()).map(serve), node, check })
     }
 

@@ -17,6 +17,7 @@ mod definition;
 pub mod fuzzing;
 mod geometry;
 mod graph;
+mod normalisation;
 mod parse;
 mod response;
 mod rules;

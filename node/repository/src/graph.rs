@@ -7,6 +7,7 @@ pub(crate) mod categories;
 pub(crate) mod labels;
 mod order;
 pub(crate) mod outputs;
+pub(crate) mod pixels;
 pub(crate) mod rows;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -57,6 +58,8 @@ pub(crate) struct Literal {
     pub(crate) dims: Vec<i64>,
     /// The elements of a small numeric tensor. One that is not an integer is `None`.
     pub(crate) elements: Option<Vec<Option<i64>>>,
+    /// The elements of a small FP32 or FP16 tensor; otherwise empty.
+    pub(crate) floats: Vec<f32>,
 }
 
 /// A node of the main graph.

@@ -48,6 +48,7 @@ mod layout;
 mod listing;
 pub mod load_check;
 mod local;
+pub mod normalisation;
 pub mod policy;
 mod replicas;
 pub mod scan;

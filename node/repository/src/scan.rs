@@ -40,8 +40,9 @@ use crate::{
     digest::Sha256,
     foreign::{Foreign, HEAD_BYTES, is_gguf},
     gguf::{self, GgufFacts},
-    graph::{Operation, categories, outputs, rows},
+    graph::{Operation, categories, outputs, pixels, rows},
     layout::MODEL_BYTES_MAX,
+    normalisation::PixelScale,
     settings::ModelLimits,
 };
 
@@ -88,7 +89,7 @@ pub struct ScannedModel {
 }
 
 /// The results of analysing a graph's data flow. The default means that nothing is known.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct GraphAnalysis {
     /// Whether each row of the outputs is proven to depend only on the same row of the inputs, or why it is not.
@@ -97,6 +98,8 @@ pub struct GraphAnalysis {
     pub outputs: BTreeMap<String, OutputFacts>,
     /// The categories that the encoders know, by the name of an input and the index of its column.
     pub categories: BTreeMap<(String, usize), BTreeSet<String>>,
+    /// The scale of pixels, if the graph begins with its own normalisation.
+    pub pixel_scale: Option<PixelScale>,
 }
 
 impl Default for GraphAnalysis {
@@ -105,6 +108,7 @@ impl Default for GraphAnalysis {
             row_proof: Err("the graph was not analysed".to_owned()),
             outputs: BTreeMap::new(),
             categories: BTreeMap::new(),
+            pixel_scale: None,
         }
     }
 }
@@ -117,6 +121,7 @@ impl GraphAnalysis {
             row_proof: rows::prove(&file.graph, opset, is_function),
             outputs: outputs::facts(&file.graph),
             categories: categories::find(&file.graph),
+            pixel_scale: pixels::scale(&file.graph).map(|factor| PixelScale { factor, origin: "the graph" }),
         }
     }
 }

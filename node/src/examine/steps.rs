@@ -8,10 +8,12 @@ use std::{
 };
 
 use lineside_node_generation::RunningGenerations;
-use lineside_node_repository::{Files, ModelFormat, Scan, VersionId, policy, settings::Source};
+use lineside_node_repository::{
+    Files, ModelFormat, Scan, VersionId, policy, scan::analyze, settings::Source,
+};
 use lineside_node_runtime::backend::OpenError;
 use lineside_node_runtime::run_budget::RunBudget;
-use lineside_wire::{ModelName, ModelVersion, NodeId};
+use lineside_wire::{ModelName, ModelVersion, NodeId, TaskInfo};
 
 use crate::{
     cancellation::Canceller,
@@ -86,9 +88,21 @@ impl StepSource for OpenedSteps<'_> {
 
 /// Checks a pipeline as far as that needs no model to be opened.
 pub(super) fn check(scan: &Scan, source: &Source) -> Result<(), String> {
-    parse_pipeline(source)?.models().iter().try_for_each(|step| {
-        locate(scan, &step.model, step.version).map(drop).map_err(|reason| step_error(source, step, &reason))
-    })
+    let pipeline = parse_pipeline(source)?;
+    let tasks = pipeline.models().iter().map(|step| {
+        let located = locate(scan, &step.model, step.version);
+        located.map(|(_, files)| image_task(&files)).map_err(|reason| step_error(source, step, &reason))
+    });
+    let tasks = tasks.collect::<Result<Vec<_>, _>>()?;
+    pipeline.check_normalisation(&tasks).map_err(|error| source.at(error.line, &error.message))
+}
+
+/// The image task of a version, as far as its files declare it.
+fn image_task(files: &Files) -> Option<TaskInfo> {
+    let (_, settings) = super::read(&files.repository, &files.settings).ok()?;
+    let (scanned, analysis) = analyze(&files.model, &settings.limits).ok()?;
+    let tasks = super::declared_tasks(files, &scanned, &analysis)?;
+    tasks.info().into_iter().find(|task| task.section == TaskInfo::PREDICT)
 }
 
 /// Resolves the version that a node would run a step with.

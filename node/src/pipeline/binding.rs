@@ -138,7 +138,9 @@ impl Definition {
         let steps = found.iter().zip(self.pipeline.models()).map(|(found, step)| found.step(step, canary));
         let steps: Vec<_> = steps.collect();
         let facts: Vec<_> = steps.iter().map(|step| facts(&step.model)).collect();
+        let tasks: Vec<_> = facts.iter().map(|facts| facts.task.clone()).collect();
         let plan = self.pipeline.bind(&facts);
+        let plan = plan.and_then(|plan| self.pipeline.check_normalisation(&tasks).map(|()| plan));
         let plan = plan.map_err(|PipelineError { line, message }| {
             // Name the versions: the file may be unchanged, and a new model version the cause.
             let ids: BTreeSet<_> = steps.iter().map(|step| &step.model.id).collect();

@@ -47,7 +47,7 @@ fn put(home: &TempDir, path: &str, bytes: &[u8]) {
 }
 
 const LAMP: &str =
-    "[predict]\nlabels = [\"red\", \"green\", \"blue\"]\n\n[predict.verdict]\nok = [\"green\"]\n";
+    "[predict]\nmean = [0]\nlabels = [\"red\", \"green\", \"blue\"]\n\n[predict.verdict]\nok = [\"green\"]\n";
 
 fn png(width: u32, height: u32, colour: [u8; 3]) -> Vec<u8> {
     let mut file = Vec::new();

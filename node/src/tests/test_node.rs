@@ -51,6 +51,7 @@ pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeCo
         cluster: ClusterModels::default(),
         rollouts: None,
         load_check: None,
+        legacy_models: Arc::default(),
     }
 }
 

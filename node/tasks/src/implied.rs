@@ -136,7 +136,7 @@ fn classifier_settings(model: ModelContext<'_>) -> Option<String> {
     // Channels come last in Keras, which does not normalise with ImageNet's values.
     if channels == 3 && layout == "nchw" && input.datatype != Datatype::Uint8 && !states_pixel_range(model) {
         lines.push(
-            "mean = [0.485, 0.456, 0.406] # ImageNet's, like std; remove both for pixels of 0 to 1"
+            "mean = [0.485, 0.456, 0.406] # ImageNet's, like std; for 0 to 1, replace both by scale = 0.003921569"
                 .to_owned(),
         );
         lines.push("std = [0.229, 0.224, 0.225]".to_owned());

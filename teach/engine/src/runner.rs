@@ -95,6 +95,7 @@ impl Runner {
             cluster: ClusterModels::default(),
             rollouts: None,
             load_check: None,
+            legacy_models: std::sync::Arc::default(),
         };
         let id = NodeId::from_bytes([0; 16]);
         let node = match execution {

@@ -56,7 +56,8 @@ def add_detector(models: Path) -> None:
         helper.make_model(graph, ir_version=8, opset_imports=[helper.make_opsetid("", 17)]), models / DETECTOR / "1/model.onnx"
     )
     labels = [f"part {index}" for index in range(LABELS)]
-    (models / DETECTOR / "model.toml").write_text(f'[predict]\nboxes = "yolov8"\nresize = "fit"\nlabels = {labels}\n')
+    settings = f'[predict]\nboxes = "yolov8"\nresize = "fit"\nscale = 0.003921569\nlabels = {labels}\n'
+    (models / DETECTOR / "model.toml").write_text(settings)
 
 
 def candidates() -> Floats:

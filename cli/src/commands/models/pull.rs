@@ -8,6 +8,7 @@ use lineside_client::{Client, Standing};
 use lineside_distribution::{Manifest, Store};
 use lineside_hub::Reference;
 use lineside_mesh::{Destination, Outbound, joined_payloads};
+use lineside_node::LegacyModels;
 use lineside_wire::{
     ManifestParams, MemberRow, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelVersion, PIECE_BYTES,
     PieceParams, decode_part, method,
@@ -187,6 +188,12 @@ pub(super) async fn download(
         progress.step(format_args!("chunk {} of {}", piece + 1, partial.manifest.pieces()));
     }
     let stored = partial.finish().map_err(|error| error.to_string())?;
+    let settings = ["version/model.toml", "model.toml", "config.pbtxt"].map(|path| stored.file(path));
+    // Without settings it gets some, but they must not replace a `config.pbtxt`.
+    let file = settings.iter().find(|file| file.exists()).unwrap_or(&settings[1]);
+    if stored.manifest.document().is_legacy == Some(true) && *file != settings[2] {
+        LegacyModels::state_scale(file).map_err(|error| error.to_string())?;
+    }
     let model = directory.join(copy.name.as_str());
     let version = copy.version.to_string();
     let from = stored.repository.join(copy.name.as_str());

@@ -139,9 +139,16 @@ impl Fetcher {
                 return Err(FetchError::NoHolder);
             }
         }
-        let partial = fetching.partial.clone();
+        let (partial, legacy_models) = (fetching.partial.clone(), Arc::clone(&self.server.legacy_models));
+        let finish = move || {
+            // A holder that does not say runs an earlier release.
+            if partial.manifest.document().is_legacy != Some(false) {
+                legacy_models.record(&[partial.repository().to_owned()])?;
+            }
+            partial.finish()
+        };
         // A slow disk can take minutes to flush.
-        Ok(on_thread(move || partial.finish()).await.and_then(|done| done).map_err(StoreError::from)?)
+        Ok(on_thread(finish).await.and_then(|done| done).map_err(StoreError::from)?)
     }
 
     /// Fetches the manifest from the first holder that returns one with the expected hash.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use lineside_disk::FileWorker;
 use lineside_distribution::{Manifest, inherited, replace_file, without_canary};
 use lineside_mesh::{Destination, Mesh, Outbound, joined_payloads};
+use lineside_node::LegacyModels;
 use lineside_wire::{
     ContentHash, Fault, FaultCode, ManifestParams, MemberRow, MemberState, ModelCopy, ModelManifest,
     ModelName, ModelState, ModelVersion, PIECE_BYTES, PieceParams, Standing, decode_part, method,
@@ -240,9 +241,14 @@ async fn download(
         };
         disk.run(append).await.map_err(|error| error.to_string())?;
     }
-    disk.run(move || drop_canary(files).map_err(|error| error.to_string()))
-        .await
-        .map_err(|error| error.to_string())
+    let is_legacy = manifest.document().is_legacy == Some(true);
+    let adapt = move || -> std::io::Result<_> {
+        let files = drop_canary(files)?;
+        let settings = files.get("version/model.toml").or_else(|| files.get("model.toml"));
+        settings.filter(|_| is_legacy).map_or(Ok(()), |file| LegacyModels::state_scale(file))?;
+        Ok(files)
+    };
+    disk.run(move || adapt().map_err(|error| error.to_string())).await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use lineside_distribution::{
     DesiredState, Manifest, Pace, PartialCopy, StoreError, is_inheritable, read_piece,
 };
 use lineside_mesh::{Incoming, NotSent, Responder, Served};
-use lineside_node::{Capabilities, Node, yield_to_the_network};
+use lineside_node::{Capabilities, LegacyModels, Node, yield_to_the_network};
 use lineside_wire::{
     ContentHash, Empty, Fault, FaultCode, HeldPieces, ManifestParams, ModelManifest, ModelName, ModelVersion,
     OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
@@ -167,6 +167,7 @@ pub(super) type ReplySender<T> = oneshot::Sender<Result<T, Fault>>;
 /// Serves the calls that replicate, push and remove models.
 pub struct PieceServer {
     node: Node,
+    pub(super) legacy_models: Arc<LegacyModels>,
     requests: mpsc::Sender<Request>,
     /// The pushes in progress. Several can have the same content, under different names or versions.
     offered: Mutex<Vec<Arc<Fetching>>>,
@@ -181,11 +182,16 @@ pub struct PieceServer {
 impl PieceServer {
     /// Creates a server that limits uploads and downloads to `bytes_per_second` each, or less while the node serves
     /// calls. 0 means unlimited.
-    pub fn new(node: Node, bytes_per_second: u64) -> (Arc<Self>, mpsc::Receiver<Request>) {
+    pub fn new(
+        node: Node,
+        legacy_models: Arc<LegacyModels>,
+        bytes_per_second: u64,
+    ) -> (Arc<Self>, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let pace = || Mutex::new(Pace::new(bytes_per_second, Instant::now()));
         let server = Self {
             node,
+            legacy_models,
             requests,
             offered: Mutex::default(),
             sources: ArcSwap::default(),
@@ -252,10 +258,7 @@ impl PieceServer {
         match call.method.as_str() {
             method::MODELS_MANIFEST => {
                 let manifest = self.manifest(&call);
-                respond(
-                    call.reply,
-                    manifest.as_ref().map(|manifest| manifest.document()).map_err(Fault::clone),
-                );
+                respond(call.reply, manifest);
             }
             method::MODELS_PIECES => {
                 let held = self.held(&call);
@@ -437,10 +440,11 @@ impl PieceServer {
         self.fetching.load_full().filter(|fetching| fetching.partial.manifest.hash() == manifest)
     }
 
-    fn manifest(&self, call: &Incoming) -> Result<Arc<Manifest>, Fault> {
+    fn manifest(&self, call: &Incoming) -> Result<ModelManifest, Fault> {
         let ManifestParams { manifest } = decode_part(&call.params)?;
-        let whole = self.sources.load().get(&manifest).map(|source| Arc::clone(&source.manifest));
-        let partial = || self.fetching(manifest).map(|fetching| Arc::clone(&fetching.partial.manifest));
+        let whole = self.sources.load().get(&manifest).map(|source| source.manifest.document().clone());
+        let whole = whole.map(|it| ModelManifest { is_legacy: Some(self.legacy_models.contains(&it)), ..it });
+        let partial = || self.fetching(manifest).map(|fetching| fetching.partial.manifest.document().clone());
         whole.or_else(partial).ok_or_else(not_found)
     }
 

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 
+use half::f16;
 use lineside_onnx::FLOAT;
 
 use super::{
@@ -26,6 +27,9 @@ pub(super) const INT64: u64 = 7;
 
 /// ONNX's type number for 32-bit integers.
 const INT32: u64 = 6;
+
+/// ONNX's type number for 16-bit floats.
+const FLOAT16: u64 = 10;
 
 /// ONNX's type number for strings.
 const STRING: u64 = 8;
@@ -247,23 +251,31 @@ impl Tensor {
 
     pub(super) fn literal(&self) -> Literal {
         let count = usize::try_from(self.elements()).ok();
-        let elements =
-            count.filter(|count| *count <= NUMBERS_MAX && self.external_data.is_empty()).and_then(|count| {
-                let numbers: Vec<_> = match self.kind {
-                    INT32 | INT64 if self.raw > 0 => self.raw_integers().into_iter().map(Some).collect(),
-                    INT32 | INT64 => self.numbers.iter().copied().map(Some).collect(),
-                    FLOAT => {
-                        let bytes = if self.raw > 0 { &self.raw_head } else { &self.float_head };
-                        let floats = bytes.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes));
-                        floats
-                            .map(|float| (f32::from(float as i16) == float).then_some(float as i64))
-                            .collect()
-                    }
-                    _ => return None,
-                };
-                numbers.get(..count).map(<[_]>::to_vec)
-            });
-        Literal { dims: self.dims.clone(), elements }
+        let count = count.filter(|count| *count <= NUMBERS_MAX && self.external_data.is_empty());
+        let floats = count.and_then(|count| Some(self.floats().get(..count)?.to_vec())).unwrap_or_default();
+        let elements = count.and_then(|count| {
+            let numbers: Vec<_> = match self.kind {
+                INT32 | INT64 if self.raw > 0 => self.raw_integers().into_iter().map(Some).collect(),
+                INT32 | INT64 => self.numbers.iter().copied().map(Some).collect(),
+                FLOAT => floats.iter().map(|&it| (f32::from(it as i16) == it).then_some(it as i64)).collect(),
+                _ => return None,
+            };
+            numbers.get(..count).map(<[_]>::to_vec)
+        });
+        Literal { dims: self.dims.clone(), elements, floats }
+    }
+
+    /// The first elements, for FP32 and FP16.
+    fn floats(&self) -> Vec<f32> {
+        let bytes = if self.raw > 0 { &self.raw_head } else { &self.float_head };
+        match self.kind {
+            FLOAT => bytes.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect(),
+            FLOAT16 if self.raw > 0 => {
+                bytes.as_chunks().0.iter().map(|it| f16::from_le_bytes(*it).into()).collect()
+            }
+            FLOAT16 => self.numbers.iter().map(|bits| f16::from_bits(*bits as u16).into()).collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the elements if this is a 1-D tensor of integers or strings, which may be a classifier's classes.

@@ -252,7 +252,7 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
     let rows = Type::Dims(FLOAT, &[3, 5]);
     put(&home, "find/1/model.onnx", &one_node("Squeeze", &image, &rows, &[]));
     let settings = "[predict]\nlayout = \"nhwc\"\nfilter = \"nearest\"\nboxes = \"yolo\"\n\
-                    coordinates = \"relative\"\nlabels = [\"pore\"]\n[predict.verdict]\n";
+                    coordinates = \"relative\"\nlabels = [\"pore\"]\nmean = [0]\n[predict.verdict]\n";
     put(&home, "find/model.toml", settings.as_bytes());
     let fixture = start_node(home.path()).await;
     let found = async |rows: [[u8; 5]; 3], threshold: Option<f64>| {

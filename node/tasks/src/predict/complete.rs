@@ -1,7 +1,7 @@
 //! Gives every key of `[predict]` its effective value: from `model.toml`, else the model's files, else the default.
 
-use lineside_node_repository::settings::SettingError;
-use lineside_wire::Datatype;
+use lineside_node_repository::{normalisation, settings::SettingError};
+use lineside_wire::{Datatype, teaching::BAD_IMAGES_KEY};
 
 use super::{
     anomaly, detection,
@@ -63,6 +63,7 @@ pub(super) fn complete(
         find_activation(settings, model, origins);
     }
     validate(settings)?;
+    find_scale(settings, model, origins);
     settings.warnings = sources::lookalike_warnings(settings, model);
     input_defaults(settings, Input::new(settings, model)?, origins);
     // One written number is not repeated for each channel: the identity of the settings holds it as it is.
@@ -126,6 +127,19 @@ fn merge_outputs(settings: &mut Predict, source: &mut Source, origins: &mut Orig
     fill!(settings, source, origins: threshold, coordinates, clip, max_boxes, keypoints, rotated);
     if settings.boxes == form {
         fill!(settings, source, origins: nms);
+    }
+}
+
+/// Without a stated normalisation, the scale is the graph's or a guess. A taught model is made for the default.
+fn find_scale(settings: &mut Predict, model: ModelContext<'_>, origins: &mut Origins) {
+    if settings.scale.is_none()
+        && settings.mean.is_none()
+        && model.signature.inputs.iter().all(|spec| spec.datatype != Datatype::Uint8)
+        && !model.graph.metadata.contains_key(BAD_IMAGES_KEY)
+    {
+        let found = model.analysis.pixel_scale;
+        settings.scale = found.map(|scale| scale.factor);
+        origins.record(normalisation::KEY, found.map_or(normalisation::GUESSED, |scale| scale.origin));
     }
 }
 

@@ -182,7 +182,8 @@ fn pixels(predict: &Predict) -> Vec<Row> {
             predict.scale.and_then(float),
             "1/255",
             "1.0",
-            "Each element is (pixel x `scale` - `mean`) / `std`, for pixels from 0 to 255.",
+            "Each element is (pixel x `scale` - `mean`) / `std`, for pixels from 0 to 255. A verdict needs this key \
+             or `mean`, unless the exporter's files or the graph tell.",
         ),
         open(
             "mean",

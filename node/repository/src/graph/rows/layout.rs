@@ -23,7 +23,7 @@ pub(super) fn constant_value(call: &Call<'_>) -> Option<Value> {
         _ => return None,
     };
     let elements = elements.map(|elements| elements.into_iter().map(Some).collect());
-    Some(Value::of_literal(&Literal { dims, elements }))
+    Some(Value::of_literal(&Literal { dims, elements, ..Literal::default() }))
 }
 
 pub(super) fn constant_of_shape(call: &Call<'_>) -> Shapes {

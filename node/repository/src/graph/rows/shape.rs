@@ -72,7 +72,7 @@ impl Value {
         Self { shape: Some(shape), elements: count.map(|count| vec![Dim::Unknown; count]) }
     }
 
-    pub(super) fn of_literal(Literal { dims, elements }: &Literal) -> Self {
+    pub(super) fn of_literal(Literal { dims, elements, .. }: &Literal) -> Self {
         let mut value = Self::of_shape(dims.iter().copied().map(Dim::Fixed).collect());
         if let (Some(tracked), Some(elements)) = (&mut value.elements, elements) {
             *tracked = elements.iter().copied().map(Dim::from).collect();

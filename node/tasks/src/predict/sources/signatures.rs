@@ -51,8 +51,9 @@ pub(in crate::predict) fn lookalike_warnings(
     const YOLO_V7: &str = lineside_wire::doubt::Doubt::GuessedLayout.message();
     let Signature { inputs, outputs } = model.signature;
     let takes_floats = inputs.iter().all(|spec| spec.datatype != Datatype::Uint8);
-    let may_be_deim =
-        has(inputs, TARGET_SIZES) && takes_floats && settings.mean.is_none() && settings.std.is_none();
+    // A verdict on a guessed normalisation is rejected instead.
+    let is_unstated = settings.scale.is_none() && settings.mean.is_none() && settings.verdict.is_none();
+    let may_be_deim = has(inputs, TARGET_SIZES) && takes_floats && is_unstated;
     // YOLOv5's exporter writes metadata, and YOLOv7's does not.
     let may_be_v7 = settings.boxes == Some(BoxForm::Yolo)
         && !model.graph.metadata.contains_key("stride")
@@ -74,6 +75,7 @@ fn anomalib(Signature { inputs, outputs }: &Signature) -> Predict {
     Predict {
         size,
         filter: Some(Filter::Bilinear),
+        scale: Some(1.0 / 255.0),
         anomaly: Some(true),
         output: Some("pred_score".to_owned()),
         heatmap_output: heatmap.map(|spec| spec.name.clone()),

@@ -42,7 +42,8 @@ pub(super) fn read(
         None => return None,
     };
     let size = pair("imgsz").map(|[height, width]| [width, height]);
-    let base = Predict { labels, size, resize: Some(Resize::Fit), ..Predict::default() };
+    let base =
+        Predict { labels, size, resize: Some(Resize::Fit), scale: Some(1.0 / 255.0), ..Predict::default() };
     let Some(task) = get("task") else {
         // YOLOv5's own exporter names no task. Its classifiers, with one row per image, need other preprocessing.
         let has_boxes =
