@@ -367,10 +367,6 @@ fn examine_version(
         .then(|| declared_tasks(files, &scanned, &analysis))
         .flatten()
         .unwrap_or_default();
-    if let Err(error) = normalisation::check(&tasks.info()) {
-        let reason = read(&files.repository, &files.settings).map(|(source, _)| source.tell(&error));
-        return unavailable(number, reason.unwrap_or_else(|reason| reason));
-    }
     let facts = FileFacts {
         sha256: scanned.sha256,
         bytes: scanned.bytes,
@@ -390,6 +386,11 @@ fn examine_version(
         tasks: tasks.info(),
         task_rejection: tasks.rejection().to_owned(),
     };
+    if let Err(error) = normalisation::check(&version.tasks) {
+        let reason = read(&files.repository, &files.settings).map(|(source, _)| source.tell(&error));
+        (version.outlook, version.reason) =
+            (Outlook::Unavailable, Some(reason.unwrap_or_else(|reason| reason)));
+    }
     let Some(opener) = opener.filter(|_| is_chosen) else { return version };
     let opened = OpenedSteps::new(repository, opener).and_then(|steps| {
         // The rest is dropped before `steps`, which waits for the models that a pipeline holds.
