@@ -45,6 +45,8 @@ pub enum Doubt {
     FurtherImage,
     /// The settings do not say how a detector's scores are read, and its graph allows two ways.
     GuessedLayout,
+    /// The model's metadata asks for a gamma or a range of bytes that no setting applies, and nobody has confirmed it.
+    PixelEncoding,
 }
 
 impl Doubts {
@@ -90,8 +92,14 @@ impl From<Warning> for String {
 }
 
 impl Doubt {
-    const ALL: [Self; 5] =
-        [Self::BitDepth, Self::Black, Self::White, Self::FurtherImage, Self::GuessedLayout];
+    const ALL: [Self; 6] = [
+        Self::BitDepth,
+        Self::Black,
+        Self::White,
+        Self::FurtherImage,
+        Self::GuessedLayout,
+        Self::PixelEncoding,
+    ];
 
     /// What is wrong, and what to do. Members recognise a doubt by it, so it is part of the protocol.
     #[must_use]
@@ -115,6 +123,10 @@ impl Doubt {
             Self::GuessedLayout => {
                 "it gives no OK until boxes in [predict] names its format, such as \"yolov5\" or \"yolov7\": with one \
                  class, YOLOv5 and YOLOv7 have the same shape, and a YOLOv7's scores would be too low"
+            }
+            Self::PixelEncoding => {
+                "it gives no OK until use_config = false in [predict] confirms that the camera encodes pixels as the \
+                 model's Image.ColorSpaceGamma and Image.NominalPixelRange state: they are not converted"
             }
         }
     }
@@ -141,6 +153,8 @@ mod tests {
     fn messages_are_recognised_by_stations_and_by_status() {
         assert_eq!(Cause::of_message(Doubt::Black.message()), Some(Cause::TooDark));
         assert_eq!(Cause::of_message(Doubt::White.message()), Some(Cause::TooBright));
-        assert!(Doubt::GuessedLayout.message().starts_with(NO_OK));
+        assert!(
+            [Doubt::GuessedLayout, Doubt::PixelEncoding].iter().all(|it| it.message().starts_with(NO_OK))
+        );
     }
 }

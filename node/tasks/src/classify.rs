@@ -99,7 +99,7 @@ impl TaskKind for Classify {
         let activation = model.activation(output);
         let model = TextModel::new(&self.text(), model, output)?;
         let head = if self.entities == Some(true) {
-            Head::Entities(EntityHead::new(self, &model.tokenizer)?)
+            Head::Entities(EntityHead::new(self, &model.tokenizer, activation.is_some())?)
         } else {
             Head::Labels(LabelHead::new(self, &labels, activation)?)
         };

@@ -97,7 +97,8 @@ struct Predictor {
     labels: Vec<String>,
     /// The verdict for a good part, if it gives one.
     pass: Option<String>,
-    has_guessed_layout: bool,
+    /// What its settings leave open about the model itself.
+    doubts: Vec<Doubt>,
     warnings: Vec<String>,
 }
 
@@ -334,6 +335,9 @@ impl Predictor {
             };
             (decoder, vec![output])
         };
+        let is_unconfirmed = settings.use_config && sources::image_metadata::has_unusual_encoding(model);
+        let layout = sources::has_guessed_layout(settings, model).then_some(Doubt::GuessedLayout);
+        let doubts = Vec::from_iter(layout.into_iter().chain(is_unconfirmed.then_some(Doubt::PixelEncoding)));
         let empty_file = settings.labels_file.iter().filter(|_| labels.is_empty());
         let warnings = empty_file
             .map(|file| {
@@ -341,7 +345,7 @@ impl Predictor {
                     "the labels file {file} is empty, so responses have only indices: write one name per line"
                 )
             })
-            .chain(sources::image_metadata::warnings(model))
+            .chain(doubts.iter().map(|doubt| doubt.message().to_owned()))
             .chain(settings.warnings.iter().copied().map(str::to_owned))
             .collect();
         Ok(Self {
@@ -353,7 +357,7 @@ impl Predictor {
             taught: Taught::read(model),
             labels,
             pass: settings.verdict.as_ref().map(|verdict| verdict.pass.clone()),
-            has_guessed_layout: settings.warnings.contains(&Doubt::GuessedLayout.message()),
+            doubts,
             warnings,
         })
     }
@@ -394,8 +398,7 @@ impl Predictor {
         let is_open = is_judged && self.image_check.is_none() && self.taught.framing.is_none();
         let is_meant_dark = self.bit_depth == Some(*BIT_DEPTHS.end()) && file.is_shallow();
         let doubt = is_open.then(|| image.doubt(is_meant_dark)).flatten();
-        let doubts =
-            doubt.into_iter().chain((is_judged && self.has_guessed_layout).then_some(Doubt::GuessedLayout));
+        let doubts = doubt.into_iter().chain(self.doubts.iter().copied().filter(|_| is_judged));
         // A doubt says more about the depth than the note.
         let notes = if doubt.is_some() { Vec::from_iter(image.region_warning()) } else { image.warnings() };
         let warnings = doubts.map(Warning::Doubt).chain(notes.into_iter().map(|note| note.to_owned().into()));

@@ -15,7 +15,7 @@ use crate::{
     context::TaskContext,
     error::TaskError,
     report::Report,
-    scores::{best_first, softmax, top},
+    scores::{Activation, Scoring, best_first, top},
     text::{
         TEXTS_MAX, prepare_each,
         settings::Side,
@@ -34,6 +34,7 @@ pub(super) struct EntityHead {
     /// Tokens that two windows share. Without it, a long text is truncated.
     stride: Option<usize>,
     threshold: Option<f32>,
+    scoring: Scoring,
 }
 
 /// What the model reads of a request: a sequence for each window of each text.
@@ -65,7 +66,11 @@ struct Entity<'a> {
 impl EntityHead {
     /// # Errors
     /// The stride is too large for the model's length.
-    pub(super) fn new(settings: &Classify, tokenizer: &TextTokenizer) -> Result<Self, SettingError> {
+    pub(super) fn new(
+        settings: &Classify,
+        tokenizer: &TextTokenizer,
+        has_activation: bool,
+    ) -> Result<Self, SettingError> {
         let stride = settings.stride.map(|stride| stride as usize);
         // No token then runs more than twice.
         let stride_max = tokenizer.room(false) / 2;
@@ -75,7 +80,8 @@ impl EntityHead {
                 format!("is more than half a window, {stride_max} tokens"),
             ));
         }
-        Ok(Self { stride, threshold: settings.threshold })
+        let scoring = Scoring { activation: Activation::Softmax, is_in_graph: has_activation };
+        Ok(Self { stride, threshold: settings.threshold, scoring })
     }
 
     pub(super) fn run(
@@ -97,7 +103,7 @@ impl EntityHead {
         model.run(&windows.sequences, turn, |at, row| {
             classifier.check(row)?;
             let logits = row.values.chunks_exact(row.width).skip(model.tokenizer.leading.len());
-            found[at] = group(&words(&windows.spans[at].1, logits, labels));
+            found[at] = group(&words(&windows.spans[at].1, logits, self.scoring, labels));
             Ok(())
         })?;
         turn.finish(|| {
@@ -154,6 +160,7 @@ fn ranges(count: usize, room: usize, stride: usize) -> impl Iterator<Item = Rang
 fn words<'a, 'b>(
     spans: &[Span],
     logits: impl Iterator<Item = &'b [f32]>,
+    scoring: Scoring,
     labels: &'a [String],
 ) -> Vec<Entity<'a>> {
     let mut words: Vec<Entity<'a>> = Vec::new();
@@ -163,7 +170,7 @@ fn words<'a, 'b>(
             continue;
         }
         let mut scores = logits.to_vec();
-        softmax(&mut scores);
+        scoring.apply(&mut scores);
         let best = top(&scores, 1, |a, b| best_first(f64::from(*a), f64::from(*b)))[0];
         words.push(Entity { label: &labels[best], score: scores[best], text: "", start, end });
     }

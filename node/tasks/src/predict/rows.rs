@@ -86,7 +86,11 @@ fn predict(predict: &Predict) -> Vec<Row> {
 
 fn geometry(predict: &Predict) -> Vec<Row> {
     vec![
-        row("use_config", predict.use_config, "Read `config.json` and `preprocessor_config.json`."),
+        row(
+            "use_config",
+            predict.use_config,
+            "Read `config.json` and `preprocessor_config.json`. `false` also confirms a gamma that the metadata states.",
+        ),
         open("input", written(&predict.input), "the only one", "\"image\"", "The image input."),
         open(
             "size",

@@ -11,7 +11,7 @@ use lineside_node_repository::settings::SettingError;
 use lineside_wire::TensorSpec;
 use serde_json::{Map, Value};
 
-pub(super) use self::signatures::lookalike_warnings;
+pub(super) use self::signatures::{has_guessed_layout, lookalike_warnings};
 use super::settings::{BoxForm, Predict};
 use crate::{
     fitting::ModelContext,

@@ -63,16 +63,12 @@ pub(in crate::predict) fn fill(
     Ok(())
 }
 
-/// Names the entries that no setting can apply.
-pub(in crate::predict) fn warnings(model: ModelContext<'_>) -> impl Iterator<Item = String> {
+/// Whether it has an entry that no setting can apply.
+pub(in crate::predict) fn has_unusual_encoding(model: ModelContext<'_>) -> bool {
     let range = takes_bytes(model).then_some((PIXEL_RANGE, "NominalRange_0_255"));
-    [(GAMMA, "SRGB")].into_iter().chain(range).filter_map(move |(key, usual)| {
-        let value =
-            clipped(entry(model, key).filter(|value| !value.eq_ignore_ascii_case(usual))?, VALUE_CHARS_MAX);
-        Some(format!(
-            "the model states {key} = {value:?}, but pixels are not converted: send images in that form"
-        ))
-    })
+    let is_unusual =
+        |(key, usual): (&str, &str)| entry(model, key).is_some_and(|it| !it.eq_ignore_ascii_case(usual));
+    [(GAMMA, "SRGB")].into_iter().chain(range).any(is_unusual)
 }
 
 pub(crate) fn states_pixel_range(model: ModelContext<'_>) -> bool {

@@ -48,18 +48,21 @@ pub(in crate::predict) fn lookalike_warnings(
     const DEIM: &str = "its pixels are not normalised, which suits RT-DETR and D-FINE. DEIMv2 S to X have the same \
         tensors, and need mean = [0.485, 0.456, 0.406] and std = [0.229, 0.224, 0.225] in [predict]. For the others, \
         mean = [0] ends this warning";
-    const YOLO_V7: &str = lineside_wire::doubt::Doubt::GuessedLayout.message();
-    let Signature { inputs, outputs } = model.signature;
+    let inputs = &model.signature.inputs;
     let takes_floats = inputs.iter().all(|spec| spec.datatype != Datatype::Uint8);
     // A verdict on a guessed normalisation is rejected instead.
     let is_unstated = settings.scale.is_none() && settings.mean.is_none() && settings.verdict.is_none();
     let may_be_deim = has(inputs, TARGET_SIZES) && takes_floats && is_unstated;
+    Vec::from_iter(may_be_deim.then_some(DEIM))
+}
+
+/// Whether it is a YOLOv5 or a YOLOv7 of one class, and the settings do not choose.
+pub(in crate::predict) fn has_guessed_layout(settings: &Predict, model: ModelContext<'_>) -> bool {
     // YOLOv5's exporter writes metadata, and YOLOv7's does not.
-    let may_be_v7 = settings.boxes == Some(BoxForm::Yolo)
+    settings.boxes == Some(BoxForm::Yolo)
         && !model.graph.metadata.contains_key("stride")
-        && outputs.iter().any(|spec| matches!(spec.shape[..], [_, _, 6]))
-        && labels::read(settings, model).is_ok_and(|labels| labels.len() <= 1);
-    may_be_deim.then_some(DEIM).into_iter().chain(may_be_v7.then_some(YOLO_V7)).collect()
+        && model.signature.outputs.iter().any(|spec| matches!(spec.shape[..], [_, _, 6]))
+        && labels::read(settings, model).is_ok_and(|labels| labels.len() <= 1)
 }
 
 /// Mean and standard deviation are inside the graph.
