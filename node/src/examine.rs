@@ -96,6 +96,9 @@ pub struct ExaminedVersion {
     /// The metadata of the model file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileFacts>,
+    /// Why it would withhold OK, if it was not opened.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// How a node would run the version, if it was opened. The warnings include those about the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub engine: Option<EngineInfo>,
@@ -333,6 +336,7 @@ fn unavailable(version: ModelVersion, reason: String) -> ExaminedVersion {
         outlook: Outlook::Unavailable,
         reason: Some(reason),
         file: None,
+        warnings: Vec::new(),
         engine: None,
         inputs: Vec::new(),
         outputs: Vec::new(),
@@ -359,7 +363,7 @@ fn examine_version(
     if let Err(reason) = files.check_weights(&scanned.external) {
         return unavailable(number, reason);
     }
-    let declared = match is_chosen.then(|| check_graphless(repository, files)).transpose() {
+    let (declared, warnings) = match is_chosen.then(|| check_graphless(repository, files)).transpose() {
         Ok(declared) => declared.unwrap_or_default(),
         Err(reason) => return unavailable(number, reason),
     };
@@ -380,6 +384,7 @@ fn examine_version(
         outlook: if is_chosen { Outlook::Ready } else { Outlook::NotChosen },
         reason: None,
         file: Some(facts),
+        warnings: if opener.is_none() { [warnings, tasks.doubts()].concat() } else { Vec::new() },
         engine: None,
         inputs: declared.inputs,
         outputs: declared.outputs,
@@ -409,13 +414,16 @@ fn examine_version(
     version
 }
 
-/// Checks a pipeline or a WebAssembly module as far as that needs no ONNX Runtime. Returns a module's signature.
-fn check_graphless(repository: &Scan, files: &Files) -> Result<Signature, String> {
+/// Checks a pipeline or a WebAssembly module as far as that needs no ONNX Runtime. Returns a module's signature, and a
+/// pipeline's warnings.
+fn check_graphless(repository: &Scan, files: &Files) -> Result<(Signature, Vec<String>), String> {
     let source = || read(&files.repository, &files.settings).map(|(source, _)| source);
     match files.format() {
-        ModelFormat::Onnx => Ok(Signature::default()),
-        ModelFormat::Wasm => compile_wasm(files, &source()?).map(|module| module.signature),
-        ModelFormat::Pipeline => steps::check(repository, &source()?).map(|()| Signature::default()),
+        ModelFormat::Onnx => Ok(Default::default()),
+        ModelFormat::Wasm => compile_wasm(files, &source()?).map(|module| (module.signature, Vec::new())),
+        ModelFormat::Pipeline => {
+            steps::check(repository, &source()?).map(|warnings| (Signature::default(), warnings))
+        }
     }
 }
 

@@ -8,8 +8,9 @@ use std::{
 };
 
 use lineside_node_generation::RunningGenerations;
+use lineside_node_pipeline::ModelFacts;
 use lineside_node_repository::{
-    Files, ModelFormat, Scan, VersionId, policy, scan::analyze, settings::Source,
+    Files, ModelFormat, Scan, Signature, VersionId, policy, scan::analyze, settings::Source,
 };
 use lineside_node_runtime::backend::OpenError;
 use lineside_node_runtime::run_budget::RunBudget;
@@ -86,23 +87,35 @@ impl StepSource for OpenedSteps<'_> {
     }
 }
 
-/// Checks a pipeline as far as that needs no model to be opened.
-pub(super) fn check(scan: &Scan, source: &Source) -> Result<(), String> {
+/// Checks a pipeline as far as that needs no model to be opened. Returns warnings.
+pub(super) fn check(scan: &Scan, source: &Source) -> Result<Vec<String>, String> {
     let pipeline = parse_pipeline(source)?;
-    let tasks = pipeline.models().iter().map(|step| {
+    let facts = pipeline.models().iter().map(|step| {
         let located = locate(scan, &step.model, step.version);
-        located.map(|(_, files)| image_task(&files)).map_err(|reason| step_error(source, step, &reason))
+        located
+            .map(|(id, files)| declared_facts(id.version, &files))
+            .map_err(|reason| step_error(source, step, &reason))
     });
-    let tasks = tasks.collect::<Result<Vec<_>, _>>()?;
-    pipeline.check_normalisation(&tasks).map_err(|error| source.at(error.line, &error.message))
+    let facts = facts.collect::<Result<Vec<_>, _>>()?;
+    let tasks = Vec::from_iter(facts.iter().map(|facts| facts.task.clone()));
+    pipeline.check_normalisation(&tasks).map_err(|error| source.at(error.line, &error.message))?;
+    // An opened model may tell more than its files, so what does not fit them is not reported.
+    Ok(pipeline.bind(&facts).map(|plan| plan.warnings()).unwrap_or_default())
 }
 
-/// The image task of a version, as far as its files declare it.
-fn image_task(files: &Files) -> Option<TaskInfo> {
-    let (_, settings) = super::read(&files.repository, &files.settings).ok()?;
-    let (scanned, analysis) = analyze(&files.model, &settings.limits).ok()?;
-    let tasks = super::declared_tasks(files, &scanned, &analysis)?;
-    tasks.info().into_iter().find(|task| task.section == TaskInfo::PREDICT)
+/// What the files of a version declare.
+fn declared_facts(version: ModelVersion, files: &Files) -> ModelFacts {
+    let analysed = super::read(&files.repository, &files.settings)
+        .ok()
+        .and_then(|(_, settings)| analyze(&files.model, &settings.limits).ok());
+    let tasks = analysed.and_then(|(scanned, analysis)| super::declared_tasks(files, &scanned, &analysis));
+    let tasks = tasks.unwrap_or_default();
+    ModelFacts {
+        version,
+        signature: Arc::new(Signature::declared_in(&files.model).unwrap_or_default()),
+        task: tasks.info().into_iter().find(|task| task.section == TaskInfo::PREDICT),
+        labels: tasks.image_labels().to_vec(),
+    }
 }
 
 /// Resolves the version that a node would run a step with.

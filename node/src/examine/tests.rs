@@ -98,3 +98,27 @@ fn with_a_library_each_version_is_opened() {
     assert_eq!(engine.provider, "cpu");
     assert!(!sum.inputs.is_empty());
 }
+
+#[test]
+fn a_pipeline_without_a_number_of_crops_is_named_without_a_library() {
+    let home = repository(&[]);
+    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../models/repository");
+    for model in ["part-finder", "surface-defects"] {
+        fs::create_dir_all(home.path().join(model).join("1")).unwrap();
+        for file in ["model.toml", "1/model.onnx"].map(|file| Path::new(model).join(file)) {
+            fs::copy(samples.join(&file), home.path().join(&file)).unwrap();
+        }
+    }
+    let steps = "steps = [{ name = 'parts', model = 'part-finder' }, \
+                 { name = 'surface', model = 'surface-defects', crop = 'parts' }]";
+    for (rule, count) in [("", 1), ("verdict.require = [{ step = 'parts', count = 6 }]", 0)] {
+        fs::write(home.path().join("trays.toml"), format!("{steps}\n{rule}")).unwrap();
+        let examination = examine(home.path(), None).unwrap();
+        let warnings = &examination.models.last().unwrap().versions[0].warnings;
+        assert_eq!(
+            warnings.iter().filter(|it| it.contains("min_count = 1")).count(),
+            count,
+            "{examination:?}"
+        );
+    }
+}

@@ -12,6 +12,7 @@ use lineside_node_repository::{
 };
 use lineside_wire::{
     EffectiveSetting, Fault, InferParams, ModelName, Task, TaskInfo, TaskOutput, TaskSpec, Tensor,
+    doubt::Doubt,
 };
 use serde::de::DeserializeOwned;
 use toml::Value;
@@ -92,6 +93,11 @@ pub(crate) trait Handler: Any + Debug + Send + Sync {
 
     /// The names of the labels in its results, by index.
     fn labels(&self) -> &[String] {
+        &[]
+    }
+
+    /// What keeps the model from passing any part.
+    fn doubts(&self) -> &[Doubt] {
         &[]
     }
 

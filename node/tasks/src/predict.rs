@@ -210,6 +210,10 @@ impl Handler for Predictor {
             .then_some("predict.background")
     }
 
+    fn doubts(&self) -> &[Doubt] {
+        &self.doubts
+    }
+
     fn teaching_report(&self) -> &str {
         &self.taught.report
     }

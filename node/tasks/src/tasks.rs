@@ -129,6 +129,15 @@ impl Tasks {
         identity::text(settings, &self.loaded, self.is_released_export)
     }
 
+    /// The warnings of [`Self::probe`] that say why the model passes no part. They need no session.
+    pub fn doubts(&self) -> Vec<String> {
+        self.loaded
+            .iter()
+            .flat_map(|task| task.handler.doubts())
+            .map(|doubt| doubt.message().to_owned())
+            .collect()
+    }
+
     /// Looks with a session what no file tells. Gives what the person who put the model there should know.
     ///
     /// # Errors

@@ -178,8 +178,8 @@ fn table(examination: &Examination) -> Table {
 /// Returns the warnings about the models' settings.
 fn warnings(examination: &Examination) -> String {
     let mut text = String::new();
-    for ExaminedModel { name, warnings, .. } in &examination.models {
-        for warning in warnings {
+    for ExaminedModel { name, warnings, versions, .. } in &examination.models {
+        for warning in warnings.iter().chain(versions.iter().flat_map(|version| &version.warnings)) {
             comment(&mut text, &format!("warning: {name}: "), warning);
         }
     }
@@ -253,6 +253,7 @@ fn facts(text: &mut String, version: &ExaminedVersion, printed: &[String]) {
             comment(text, &format!("{head} has weights in "), &weights.display().to_string());
         }
     }
+    version.warnings.iter().for_each(|warning| comment(text, "# warning: ", warning));
     let Some(engine) = &version.engine else { return };
     comment(text, &format!("{head} takes "), &specs(&version.inputs));
     comment(text, &format!("{head} gives "), &specs(&version.outputs));
