@@ -286,7 +286,7 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
     assert_eq!((blind["boxes"].as_array().unwrap().len(), &blind["verdict"]), (0, &json!("NOK")));
     let all = found([pore, pore, [204, 204, 51, 51, 5]], Some(0.0)).await;
     assert_eq!(all["boxes"].as_array().unwrap().len(), 2);
-    let clean = found([[0; 5]; 3], None).await;
+    let clean = found([[51, 51, 51, 51, 0]; 3], None).await;
     assert_eq!(clean, json!({"boxes": [], "verdict": "OK"}));
 }
 
@@ -367,11 +367,14 @@ async fn an_export_of_anomalib_gives_a_verdict_and_a_heat_map() {
     put(&home, "seal.onnx", &network.to_bytes());
     let fixture = start_node(home.path()).await;
     let request = |gray| Request::of("seal").image(&png(9, 9, [gray; 3]));
-    let good = prediction(&fixture.send(request(0)).await.unwrap());
+    let mut good = prediction(&fixture.send(request(51)).await.unwrap());
+    assert!((good["anomaly"]["score"].take().as_f64().unwrap() - 0.2).abs() < 1e-6);
     assert_eq!(
         good,
-        json!({"anomaly": {"score": 0.0, "threshold": 0.5, "anomalous": false}, "verdict": "OK"})
+        json!({"anomaly": {"score": null, "threshold": 0.5, "anomalous": false}, "verdict": "OK"})
     );
+    let black = fixture.send(request(0)).await.unwrap_err();
+    assert!(black.message.contains("the whole frame is black"), "{black}");
     let bad =
         prediction(&fixture.send(request(200).parameter("heatmap", Parameter::Bool(true))).await.unwrap());
     assert_eq!((&bad["verdict"], &bad["heatmap"]["width"]), (&json!("NOK"), &json!(6)));
