@@ -15,22 +15,19 @@ use std::{
 
 use lineside_node_repository as repository;
 use lineside_node_repository::{
-    Files, ModelFormat, RejectedEntry, Scan, Signature, VersionId,
-    gguf::GgufFacts,
-    language_model::folder_of,
-    normalisation, policy, scan,
-    settings::{Settings, Source},
+    Files, ModelFormat, RejectedEntry, Scan, Signature, VersionId, gguf::GgufFacts, normalisation, policy,
+    scan, settings::Settings,
 };
 use lineside_node_runtime::{
     backend::{Backend, OnnxRuntime},
     validation::ValidationConfig,
 };
-use lineside_node_tasks::{Tasks, check_sections, effective_settings, schema};
+use lineside_node_tasks::{effective_settings, schema};
 use lineside_wire::{EngineInfo, ModelName, ModelVersion, TaskInfo, TensorSpec};
 use serde::Serialize;
 
 use self::steps::OpenedSteps;
-use crate::opening::{ModelOpener, ScannedVersion, compile_wasm};
+use crate::opening::{ModelOpener, compile_wasm, declared_tasks, read_settings};
 
 /// How models are opened, to see whether they run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -265,7 +262,7 @@ fn model(
     let pipeline =
         versions.values().flatten().next_back().filter(|files| files.format() == ModelFormat::Pipeline);
     let place = pipeline.or_else(|| versions.values().flatten().next()).map(|files| &files.settings);
-    let read = place.map_or_else(|| Ok(Default::default()), |place| read(root, place));
+    let read = place.map_or_else(|| Ok(Default::default()), |place| read_settings(root, place));
     let (mut source, settings) = match read {
         Ok(read) => read,
         Err(reason) => {
@@ -295,12 +292,6 @@ fn model(
         warnings: source.warnings().to_vec(),
         versions: examine_versions(examiner, &settings, versions),
     }
-}
-
-fn read(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
-    let (source, settings) = Source::read(root, place, schema())?;
-    settings.check(None).and_then(|()| check_sections(&settings)).map_err(|wrong| source.tell(&wrong))?;
-    Ok((source, settings))
 }
 
 /// Examines the versions in descending order, since the next one may be the fallback for one that cannot serve.
@@ -392,7 +383,7 @@ fn examine_version(
         task_rejection: tasks.rejection().to_owned(),
     };
     if let Err(error) = normalisation::check(&version.tasks) {
-        let reason = read(&files.repository, &files.settings).map(|(source, _)| source.tell(&error));
+        let reason = read_settings(&files.repository, &files.settings).map(|(source, _)| source.tell(&error));
         (version.outlook, version.reason) =
             (Outlook::Unavailable, Some(reason.unwrap_or_else(|reason| reason)));
     }
@@ -417,7 +408,7 @@ fn examine_version(
 /// Checks a pipeline or a WebAssembly module as far as that needs no ONNX Runtime. Returns a module's signature, and a
 /// pipeline's warnings.
 fn check_graphless(repository: &Scan, files: &Files) -> Result<(Signature, Vec<String>), String> {
-    let source = || read(&files.repository, &files.settings).map(|(source, _)| source);
+    let source = || read_settings(&files.repository, &files.settings).map(|(source, _)| source);
     match files.format() {
         ModelFormat::Onnx => Ok(Default::default()),
         ModelFormat::Wasm => compile_wasm(files, &source()?).map(|module| (module.signature, Vec::new())),
@@ -425,23 +416,6 @@ fn check_graphless(repository: &Scan, files: &Files) -> Result<(Signature, Vec<S
             steps::check(repository, &source()?).map(|warnings| (Signature::default(), warnings))
         }
     }
-}
-
-/// Derives the tasks from the tensors that the graph declares. ONNX Runtime may infer more about the tensors, so
-/// settings that do not match them are not reported.
-pub(crate) fn declared_tasks(
-    files: &Files,
-    graph: &scan::ScannedModel,
-    analysis: &scan::GraphAnalysis,
-) -> Option<Tasks> {
-    if files.format() != ModelFormat::Onnx || graph.gguf.is_some() || folder_of(&files.model).is_some() {
-        return None;
-    }
-    let (source, settings) = read(&files.repository, &files.settings).ok()?;
-    let signature = Signature::declared_in(&files.model).filter(|_| settings.sequence.is_none())?;
-    let version =
-        ScannedVersion { repository: &files.repository, files, source: &source, settings: &settings, graph };
-    version.tasks(&signature, analysis, None).ok().map(|(tasks, _)| tasks)
 }
 
 #[cfg(test)]

@@ -89,7 +89,6 @@ mod examine;
 pub mod fuzzing;
 mod in_process;
 mod isolation;
-mod legacy_models;
 mod loaded_models;
 mod loader;
 mod model;
@@ -126,7 +125,6 @@ pub use examine::{
 };
 pub use in_process::InProcessCall;
 pub use isolation::{IsolationConfig, isolated};
-pub use legacy_models::LegacyModels;
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::settings::Precision;
 pub use lineside_node_repository::{
@@ -145,6 +143,7 @@ pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_se
 pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
 pub use offline::OfflineSession;
+pub use opening::LegacyModels;
 pub use reload::ModelControl;
 pub use reply::{Failed, Inferred};
 pub use rollout::RolloutWord;

@@ -20,7 +20,7 @@ use crate::{
     cancellation::Canceller,
     elastic::Cores,
     model::{Model, WorkerContext},
-    opening::{ModelOpener, parse_pipeline},
+    opening::{ModelOpener, declared_tasks, parse_pipeline, read_settings},
     pipeline::{NESTED, StepQueue, StepSource, StepVersions, step_error},
     queue::Queue,
     service::NodeThreads,
@@ -105,10 +105,10 @@ pub(super) fn check(scan: &Scan, source: &Source) -> Result<Vec<String>, String>
 
 /// What the files of a version declare.
 fn declared_facts(version: ModelVersion, files: &Files) -> ModelFacts {
-    let analysed = super::read(&files.repository, &files.settings)
+    let analysed = read_settings(&files.repository, &files.settings)
         .ok()
         .and_then(|(_, settings)| analyze(&files.model, &settings.limits).ok());
-    let tasks = analysed.and_then(|(scanned, analysis)| super::declared_tasks(files, &scanned, &analysis));
+    let tasks = analysed.and_then(|(scanned, analysis)| declared_tasks(files, &scanned, &analysis));
     let tasks = tasks.unwrap_or_default();
     ModelFacts {
         version,

@@ -3,12 +3,13 @@
 use std::{fs, path::Path};
 
 use lineside_node_repository::{
-    Files, Signature,
+    Files, ModelFormat, Signature,
+    language_model::folder_of,
     scan::{GraphAnalysis, ScannedModel},
     settings::{Settings, Source},
 };
 use lineside_node_runtime::backend::{Session, guarded};
-use lineside_node_tasks::{TaskModel, Tasks};
+use lineside_node_tasks::{TaskModel, Tasks, check_sections, schema};
 
 /// A version whose settings were read and whose graph was scanned.
 #[derive(Clone, Copy)]
@@ -58,4 +59,24 @@ impl ScannedVersion<'_> {
         let name = settings.iter().next().unwrap_or_default().display();
         format!("lineside models pull {name}\n{}\nlineside models push {name}", append(settings))
     }
+}
+
+/// Reads and checks the settings at a place in a repository.
+pub(crate) fn read_settings(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
+    let (source, settings) = Source::read(root, place, schema())?;
+    settings.check(None).and_then(|()| check_sections(&settings)).map_err(|wrong| source.tell(&wrong))?;
+    Ok((source, settings))
+}
+
+/// Derives the tasks from the tensors that the graph declares. ONNX Runtime may infer more about the tensors, so
+/// settings that do not match them are not reported.
+pub(crate) fn declared_tasks(files: &Files, graph: &ScannedModel, analysis: &GraphAnalysis) -> Option<Tasks> {
+    if files.format() != ModelFormat::Onnx || graph.gguf.is_some() || folder_of(&files.model).is_some() {
+        return None;
+    }
+    let (source, settings) = read_settings(&files.repository, &files.settings).ok()?;
+    let signature = Signature::declared_in(&files.model).filter(|_| settings.sequence.is_none())?;
+    let version =
+        ScannedVersion { repository: &files.repository, files, source: &source, settings: &settings, graph };
+    version.tasks(&signature, analysis, None).ok().map(|(tasks, _)| tasks)
 }

@@ -73,8 +73,11 @@ mod tests {
     const MEAN: &[f32] = &[0.485, 0.456, 0.406];
     const STD: &[f32] = &[0.229, 0.224, 0.225];
 
+    /// An operator with its constant.
+    type Step<'a> = (&'a str, &'a [f32]);
+
     /// A chain of operations from the input, each with its constant, and then a convolution.
-    fn chain(steps: &[(&str, &[f32])]) -> Graph {
+    fn chain(steps: &[Step<'_>]) -> Graph {
         let mut graph = Graph::default();
         graph.add_input(ValueInfo { name: "image".to_owned(), dims: vec![None; 4] });
         let mut value = name_hash("image");
@@ -90,7 +93,7 @@ mod tests {
     #[test]
     fn usual_normalisations_tell_the_range_of_pixels() {
         let (unit, bytes) = (Some(1.0 / 255.0), Some(1.0));
-        let cases: [(&[(&str, &[f32])], _); 8] = [
+        let cases: [(&[Step<'_>], _); 8] = [
             (&[("Resize", &[]), ("Sub", MEAN), ("Div", STD)], unit),
             (&[("Mul", &[2.0]), ("Sub", &[1.0])], unit),
             (&[("Sub", &[0.5])], unit),
@@ -107,7 +110,7 @@ mod tests {
 
     #[test]
     fn other_constants_tell_nothing() {
-        let cases: [&[(&str, &[f32])]; 7] = [
+        let cases: [&[Step<'_>]; 7] = [
             &[],
             &[("Mul", &[12.0])],
             &[("Div", &[0.0])],
