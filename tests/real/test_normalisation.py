@@ -85,7 +85,8 @@ def test_a_model_gets_the_pixels_that_it_expects(member, name):
     [[expected]] = onnxruntime.InferenceSession(graph.SerializeToString()).run(None, {"x": pixels})
     response = member.call(f"/v2/models/{name}/predict", file.getvalue())
     scores = {label["index"]: label["score"] for label in response["labels"]}
-    assert ([scores[index] for index in range(3)], response["verdict"]) == (pytest.approx(expected, abs=2e-3), "OK")
+    assert [scores[index] for index in range(3)] == pytest.approx(expected, abs=2e-3)
+    assert response["verdict"] == "OK"
 
 
 @pytest.mark.parametrize("name", sorted(REJECTED))

@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from functools import partial
 
 import pytest
 from harness import ROOT, Member, copy_models, run
@@ -70,9 +71,9 @@ def test_the_installer_names_the_stations_that_an_upgrade_would_stop(tmp_path, u
     press.binary = PROGRAM
     with press:
         for name in ["own-zero", "fixed", "entered", "still", "late"]:
-            assert press.wait_until(lambda name=name: result(name)) is True, name
+            assert press.wait_until(partial(result, name)) is True, name
         for name in stopped:
-            error = press.wait_until(lambda name=name: result(name))
+            error = press.wait_until(partial(result, name))
             assert error is not True and error["code"] == 4 and "lineside config push" in error["message"], name
         press.wait_until(lambda: (status := press.run("status")).returncode and "camera_delay" in status.stdout)
 

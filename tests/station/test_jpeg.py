@@ -160,7 +160,12 @@ def test_a_station_passes_no_damaged_frame_and_every_whole_good_one(line, web):
         """The results until the expected one. A comment makes each frame differ, as a sensor's noise would."""
         results = []
         web.scenes["jpeg"].file = lambda: frame[:2] + b"\xff\xfe\0\x0a%08d" % next(numbers) + frame[2:]
-        line.wait_until(lambda: results.append(line.trigger("press")) or is_expected(results[-1]))
+
+        def probe():
+            results.append(line.trigger("press"))
+            return is_expected(results[-1])
+
+        line.wait_until(probe)
         return results
 
     is_rejected = lambda result: "the JPEG file" in (result["error"] or {}).get("message", "")
