@@ -97,7 +97,7 @@ def test_the_object_counts_where_it_differs_from_its_file(predict, tmp_path):
         file.write_bytes(overwritten)
         assert predict(loaded) == predict(RGB)
     for kind in ("png", "tiff"):
-        frames = Image.open(io.BytesIO(saved(RGB, kind, save_all=True, append_images=[FLIPPED])))
+        frames = Image.open(io.BytesIO(saved(RGB, kind, save_all=True, append_images=[FLIPPED.copy()])))
         assert predict(frames) == predict(RGB)
         frames.seek(1)
         assert predict(frames) == predict(FLIPPED)

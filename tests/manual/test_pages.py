@@ -54,6 +54,8 @@ def furnish(tmp_path_factory):
     def furnish(terminal):
         terminal.environment["PWD"] = str(shutil.copytree(manual / "repository", terminal.home / "repository"))
         (terminal.home / ".cache/lineside").mkdir(parents=True)
+        # Absent where the other tests found ONNX Runtime in a Python environment.
+        (cache / "onnxruntime").mkdir(parents=True, exist_ok=True)
         (terminal.home / ".cache/lineside/onnxruntime").symlink_to(cache / "onnxruntime")
 
     return furnish

@@ -22,9 +22,9 @@ class Line(Member):
             shutil.copytree(models / "surface-defects", models / copy)
         # A detector for which every box is a defect, and whose classes YAML would read as a boolean.
         settings = shutil.copytree(models / "part-finder", models / "spots") / "model.toml"
-        # An empty tray is a good part for it, which the image check would reject.
+        # An empty tray is a good part for it, which the sample's limits would reject. A frame that is black needs one.
         unchecked = settings.read_text().partition("[predict.image_check]")[0]
-        settings.write_text(unchecked.replace('["part"]', '["no"]') + "[predict.verdict]\nok = []\n")
+        settings.write_text(unchecked.replace('["part"]', '["no"]') + "verdict.ok = []\nimage_check.max_brightness = 200\n")
         self.recorded = [*COPIES, "spots", "tray-inspection"]
         config = home / f"{name}.toml"
         config.write_text(f"[records]\nmodels = {json.dumps(self.recorded)}\nok_image_share = {ok_image_share}\n")

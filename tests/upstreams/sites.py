@@ -28,7 +28,7 @@ TOOL = {"type": "function", "function": {"name": "look", "description": "Inspect
 # Copies of a model, with one file replaced.
 VARIANTS = {
     # Twice the logits: sure of both images.
-    "color-large": ("color", "model.toml", COLOR.replace("softmax", "scale = 0.008\nsoftmax")),
+    "color-large": ("color", "model.toml", COLOR.replace("scale = 0.003921569", "scale = 0.008")),
     # Passes red parts, too.
     "color-lenient": ("color", "model.toml", COLOR.replace('["green"]', '["green", "red"]')),
     "color-renamed": ("color", "model.toml", COLOR.replace('"red"', '"rust"')),
