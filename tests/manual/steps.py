@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -32,7 +33,10 @@ class Output:
                 return f"it is not JSON: {error}"
             return json_mismatch(json.loads(self.text), document, "the output")
         # Each search goes on where the last one ended, which checks the order.
-        lines = iter(actual.splitlines())
+        lines: Iterable[str] = iter(actual.splitlines())
+        if self.text.startswith("AGE "):
+            # Rows that are sorted by time have no fixed order.
+            lines = actual.splitlines()
         shown = (line for line in self.text.splitlines() if line.strip() not in ("", ANY))
         return next((f"it lacks {line!r}" for line in shown if not any(matches(line, other) for other in lines)), None)
 

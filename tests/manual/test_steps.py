@@ -54,6 +54,11 @@ def test_lines_match_whole_and_in_order(shown, is_match):
     assert (Output(shown).mismatch("a   b\nother\nc: 1\n") is None) == is_match
 
 
+@pytest.mark.parametrize("rows,is_match", [("1s ok\n0s late", True), ("1s late\n0s ok", True), ("1s ok", False)])
+def test_rows_that_are_sorted_by_age_match_in_any_order(rows, is_match):
+    assert (Output("AGE KIND\n… ok\n… late").mismatch(f"AGE KIND\n{rows}\n") is None) == is_match
+
+
 @pytest.mark.parametrize("shown", ['{"a": 0.123}', '{"b": [{"c": "y…"}, "…"]}', '{"a": "…"}', '{"b": [{}, {}]}'])
 def test_json_may_be_shown_in_part(shown):
     assert Output(shown, is_json=True).mismatch('{"a": 0.12345, "b": [{"c": "x"}, {"c": "yz"}]}') is None
