@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lineside_gateway_api::predict;
 use lineside_gateway_core::{
     admission::{
-        auth::{Caller, Who},
+        auth::{Caller, Permission, Who},
         egress::mark,
         limit::Cost,
     },
@@ -25,7 +25,7 @@ use lineside_gateway_jobs::rpc::JobCall;
 use lineside_jobs::Owner;
 use lineside_mesh::{Incoming, NotSent, Responder, Served, Service};
 use lineside_wire::{
-    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, ModelVersion, PayloadBuilder,
+    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, ModelVersion, PayloadBuilder, Role,
     decode_part, method, summary::PredictionJson,
 };
 use serde::de::DeserializeOwned;
@@ -256,15 +256,19 @@ impl GatewayRpc {
     fn admit(&self, call: &Incoming) -> Result<(&'static MethodSpec, Caller), Fault> {
         // The certificate alone identifies a peer, so its address is unused.
         let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
-        // Health probes are free. Per-model limits are charged when the model runs.
-        if call.method != method::HEALTH {
+        let row = table::lookup(&call.method, Wire::Quic);
+        // A limit must not lock out the commands that show or lift it.
+        let is_operating = call.peer.role != Role::Client
+            && row.as_ref().is_ok_and(|row| row.permission != Some(Permission::Infer));
+        // Health probes are free too. Per-model limits are charged when the model runs.
+        if !is_operating && call.method != method::HEALTH {
             let id = || new_request_id().to_str().unwrap_or_default().to_owned();
             self.shard.admit(&caller, Cost::ONE, || {
                 LoggedRequest::new(id(), endpoints::QUIC, call.arrived)
                     .with_ids(None, call.context.traceparent.as_deref())
             })?;
         }
-        Ok((table::lookup(&call.method, Wire::Quic)?, caller))
+        Ok((row?, caller))
     }
 }
 

@@ -151,6 +151,29 @@ async fn the_limits_are_those_of_the_whole_gateway() {
 }
 
 #[tokio::test]
+async fn a_rate_limit_counts_the_inferences_of_an_operator_and_all_calls_of_a_client() {
+    for role in Role::ALL {
+        let cluster = TestCluster::with(GatewayConfig { rate_per_second: 1, burst: 1, ..config() }, role);
+        let is_limited = |failure| match failure {
+            CallFailure::Fault { fault, .. } => fault.code == FaultCode::RateLimited,
+            _ => false,
+        };
+        let list = async || cluster.call(Outbound::new(method::MODELS_LIST, Parameters::new())).await;
+        eventually("the quota is used up", async || {
+            cluster.call(infer("echo", &[])).await.is_err_and(is_limited)
+        })
+        .await;
+        if role == Role::Client {
+            eventually("a list is rejected", async || list().await.is_err_and(is_limited)).await;
+        } else {
+            for _ in 0..10 {
+                list().await.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_peer_that_takes_its_call_back_frees_the_cluster() {
     let cluster = TestCluster::new(config());
     let arrives = eventually("the call arrives", async || cluster.line.waiting.load(Ordering::SeqCst) > 0);
