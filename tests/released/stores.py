@@ -558,11 +558,12 @@ def check(report: Report, binary: str, root: Path, release: Release, clock: Cloc
         if release.has("0.4.0"):
             line.spare.start()
             read("both")
+        # A running member renames directories, on which the search would fail.
+        line.cell.kill()
+        line.spare.kill()
         damaged = [str(file.relative_to(root)) for file in root.rglob("*.damaged")]
         report.check(not damaged, "no file is set aside as damaged", damaged)
         if release.has("0.5.0"):
-            line.cell.kill()
-            line.spare.kill()
             shutil.rmtree(line.cell.data_dir)
             line.broker_login = b""
             line.change("restore", "backups", *PASSPHRASE, "--no-survivors")

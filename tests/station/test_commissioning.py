@@ -3,8 +3,10 @@
 import io
 import shutil
 import ssl
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 from cameras import PASSWORD, SECRET, USER, WebCamera
@@ -81,8 +83,9 @@ def table(name, camera, **keys):
 
 
 def files_with(member, text):
-    files = (file for file in member.data_dir.rglob("*") if file.is_file())
-    return [file.parent.name for file in files if text.encode() in file.read_bytes()]
+    # Unlike `rglob`, grep goes on when the member renames a file meanwhile.
+    found = subprocess.run(["grep", "-rlsF", "--", text, member.data_dir], capture_output=True, text=True, check=False)
+    return [Path(file).parent.name for file in found.stdout.splitlines()]
 
 
 def test_a_camera_test_gives_a_fixed_error_and_follows_no_redirect(engineer, odd, web):
