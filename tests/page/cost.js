@@ -1,6 +1,6 @@
 /**
  * What 100 open pages cost a gateway, in percent of a core, and one of them in bytes a second:
- * `LINESIDE=target/release/lineside node --experimental-websocket tests/page/cost.js [PAGES]`
+ * `LINESIDE=target/release/lineside node tests/page/cost.js [PAGES]`
  */
 
 import { readFileSync } from "node:fs";

@@ -38,7 +38,7 @@ def test_langchain_indexes_more_texts_than_the_burst_and_searches_them(gateway):
 def test_the_second_turn_of_vercels_ai_has_the_first_response(gateway):
     # From the standard input, a program finds its packages in the working directory.
     done = subprocess.run(
-        [ROOT / "target/plant-programs/bin/node", "--input-type=module"],
+        ["node", "--input-type=module"],
         input=Path(__file__).with_name("two_turns.js").read_text(),
         cwd=ROOT / "target/plant-modules",
         env=os.environ | {"OPENAI_BASE_URL": gateway.openai["base_url"], "OPENAI_API_KEY": gateway.key},
