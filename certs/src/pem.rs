@@ -61,7 +61,7 @@ pub(crate) fn read(text: &[u8]) -> Result<Vec<Block>, InvalidPem> {
     let mut blocks = Vec::new();
     let mut open: Option<(&str, usize, String)> = None;
     for (number, line) in (1..).zip(text.lines().map(str::trim_end)) {
-        let bounded = |what: &str| line.strip_prefix(what)?.strip_suffix("-----");
+        let bounded = |what: &str| line.strip_circumfix(what, "-----");
         match &mut open {
             None => match bounded("-----BEGIN ") {
                 Some(label) => open = Some((label, number, String::new())),

@@ -114,7 +114,6 @@ impl Request<Join> {
     options! { Join: name(name: impl Into<String>), keep_in(directory: impl Into<PathBuf>) }
 
     /// Joins the cluster and connects to it.
-    #[expect(clippy::result_large_err, reason = "the async client's error, at most once per program")]
     pub fn connect(self) -> Result<Client, JoinFailure> {
         Ok(Client { inner: self.runtime.block_on(self.inner.into_future())?, runtime: self.runtime })
     }

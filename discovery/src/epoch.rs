@@ -91,7 +91,7 @@ fn set_aside_damaged(path: &Path, epoch: u64) {
 /// Parses the file strictly, because a truncated number would read as a lower epoch.
 fn parse(bytes: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(bytes).ok()?;
-    let digits = text.strip_prefix("epoch ")?.strip_suffix('\n')?;
+    let digits = text.strip_circumfix("epoch ", '\n')?;
     let epoch: u64 = digits.parse().ok()?;
     (epoch.to_string() == digits).then_some(epoch)
 }

@@ -146,7 +146,6 @@ impl SqliteStore {
     }
 
     /// Returns the share in use of [`Limits::jobs_max`] or [`Limits::bytes_max`], whichever is larger, in percent.
-    #[must_use]
     pub fn fill_percent(&self) -> Later<'_, u64> {
         Box::pin(self.table.call(Durability::Crash, |table| Ok(table.fill_percent())))
     }

@@ -173,7 +173,7 @@ impl Session for ElasticSession<'_> {
     }
 
     fn within_budget(&self, work: &mut dyn FnMut() -> bool) -> Result<(), RunError> {
-        self.runner.within_budget(|| work().then_some(()).ok_or(())).map(drop)
+        self.runner.within_budget(|| work().ok_or(())).map(drop)
     }
 
     fn threads(&self) -> usize {

@@ -201,7 +201,7 @@ mod tests {
         ) {
             let end = [0, 1].map(|axis| start[axis] + (1 << bits[axis]));
             let text = Region([start[0], start[1], end[0], end[1]]).to_string();
-            let region = Some(text.parse().unwrap()).filter(|_| !is_whole);
+            let region = (!is_whole).then(|| text.parse().unwrap());
             let layout = Layout::new([end[0] + rest[0], end[1] + rest[1]], region, size).unwrap();
             for (spans, max) in [(layout.input, INPUT_SIDE_MAX), (layout.map, MAP_SIDE_MAX)] {
                 for Span { start, length, whole } in spans {

@@ -16,8 +16,8 @@ pub fn lineside() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
         let test = env::current_exe().expect("a test has a path");
-        // target/debug/deps/stories-0123 -> target/debug
-        let profile = test.parent().and_then(Path::parent).expect("cargo's target directory has two levels");
+        // target/debug/build/PACKAGE/HASH/out/stories-0123 -> target/debug
+        let profile = test.ancestors().nth(5).expect("a test is in cargo's build directory");
         let binary = profile.join("lineside");
         if !is_fresh(&binary) {
             build(profile);

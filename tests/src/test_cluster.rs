@@ -366,7 +366,7 @@ impl Drop for TestCluster {
             return;
         }
         for (name, member) in &self.members {
-            #[expect(clippy::print_stderr, reason = "a story that failed shows what its members said")]
+            #[allow(clippy::print_stderr, reason = "a story that failed shows what its members said")]
             {
                 eprintln!("── {name} ──\n{}", member.log());
             }

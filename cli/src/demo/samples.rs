@@ -72,7 +72,7 @@ pub(super) struct Sample {
 
 impl Sample {
     pub(super) fn values(&self) -> impl Iterator<Item = f32> {
-        self.bytes.chunks_exact(4).map(|chunk| f32::from_le_bytes(chunk.try_into().expect("4 bytes")))
+        self.bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes)
     }
 }
 

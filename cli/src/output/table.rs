@@ -45,7 +45,7 @@ impl fmt::Display for Table {
         self.0.lines().try_for_each(|line| {
             // Remove the trailing space, and the first column's left padding.
             let line = line.trim_end();
-            writeln!(f, "{}", line.strip_prefix(' ').unwrap_or(line))
+            writeln!(f, "{}", line.trim_prefix(' '))
         })
     }
 }

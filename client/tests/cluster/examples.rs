@@ -16,7 +16,8 @@ use super::test_cluster::{Member, TestCluster};
 /// A command for one of the examples that cargo builds with the tests.
 fn program(name: &str) -> Command {
     let this = std::env::current_exe().unwrap();
-    let profile = this.parent().and_then(|deps| deps.parent()).unwrap();
+    // target/debug/build/PACKAGE/HASH/out/cluster-0123 -> target/debug
+    let profile = this.ancestors().nth(5).unwrap();
     let program = profile.join("examples").join(name).with_extension(std::env::consts::EXE_EXTENSION);
     assert!(program.exists(), "{} is not built: run `cargo test -p lineside-client`", program.display());
     let mut command = Command::new(program);

@@ -95,7 +95,7 @@ pub(crate) struct History {
     /// idempotency key, so it is resent only if nothing ran.
     has_session: bool,
     attempts_max: NonZeroU8,
-    tried: SmallVec<[NodeId; 1]>,
+    tried: SmallVec<NodeId, 1>,
     attempts: u8,
     /// Attempts that may have run the model.
     runs: u8,

@@ -451,7 +451,6 @@ impl Peer {
     }
 
     #[inline]
-    #[expect(clippy::result_large_err, reason = "it is the result of the public `Mesh::call`")]
     fn outcome(&self, response: Result<Response, TransportError>) -> Result<Reply, CallFailure> {
         let node = self.identity.node;
         match response {

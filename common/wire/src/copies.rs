@@ -67,8 +67,8 @@ impl FromStr for ContentHash {
         };
         let digits: &[u8; 64] = text.as_bytes().try_into().map_err(|_| InvalidHash)?;
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        for (byte, &[high, low]) in bytes.iter_mut().zip(digits.as_chunks().0) {
+            *byte = digit(high)? << 4 | digit(low)?;
         }
         Ok(Self(bytes))
     }

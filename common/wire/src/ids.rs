@@ -23,8 +23,8 @@ impl InvalidId {
 /// Hex-encodes an id. Every response contains one, so this avoids the overhead of `fmt`.
 fn digits_of(bytes: &[u8; 16]) -> [u8; 32] {
     let mut digits = [0; 32];
-    for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
-        (pair[0], pair[1]) = (byte >> 4, byte & 15);
+    for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(bytes) {
+        *pair = [byte >> 4, byte & 15];
     }
     // Arithmetic, not a table, so that all digits are made at once with SIMD.
     for digit in &mut digits {

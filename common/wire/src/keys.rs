@@ -129,7 +129,7 @@ pub fn allows_method(pattern: &str, method: &str) -> bool {
 pub fn matches_pattern(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(text) = text.strip_prefix(first).and_then(|text| text.strip_suffix(last)) else { return false };
+    let Some(text) = text.strip_circumfix(first, last) else { return false };
     let mut left = Some(text);
     for piece in middle.split('*').filter(|piece| !piece.is_empty()) {
         left = left.and_then(|text| text.split_once(piece)).map(|(_, after)| after);

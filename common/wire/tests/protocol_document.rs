@@ -135,7 +135,7 @@ fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
     assert_eq!(named, constants.values().copied().collect());
     for row in documented {
         let (constant, _) = constants.iter().find(|(_, method)| **method == row[0]).unwrap();
-        let entries = ROLES.lines().filter_map(|line| line.trim().strip_prefix('(')?.strip_suffix("),"));
+        let entries = ROLES.lines().filter_map(|line| line.trim().strip_circumfix('(', "),"));
         let (_, roles) = entries
             .filter_map(|entry| entry.split_once(", "))
             .find(|(method, _)| method.trim_start_matches("method::") == *constant)

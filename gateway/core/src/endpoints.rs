@@ -254,7 +254,7 @@ pub fn record_of(path: &str) -> Option<Cow<'_, str>> {
 
 /// The model named by an inference path of KServe V1 or TensorFlow Serving.
 fn kserve_v1_model(path: &str) -> Option<&str> {
-    let model = path.strip_prefix("/v1/models/")?.strip_suffix(":predict")?;
+    let model = path.strip_circumfix("/v1/models/", ":predict")?;
     Some(model.split_once("/versions/").map_or(model, |(model, _)| model))
 }
 

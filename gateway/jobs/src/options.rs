@@ -120,7 +120,7 @@ pub(super) fn timestamp(field: &str, text: &str) -> Result<UnixMs, Rejection> {
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
-    let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
+    let text = text.strip_circumfix('"', '"').unwrap_or(text);
     if text.is_empty() || text.len() > KEY_BYTES_MAX {
         let text =
             format!("Idempotency-Key must be a string of 1 to {KEY_BYTES_MAX} visible ASCII characters");

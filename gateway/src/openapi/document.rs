@@ -155,7 +155,7 @@ fn content(content: &[Content]) -> Value {
 
 /// Returns the parameter names of a path template.
 pub(super) fn path_parameters(path: &str) -> impl Iterator<Item = &str> {
-    path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+    path.split('/').filter_map(|part| part.strip_circumfix('{', '}'))
 }
 
 fn component_of(parameter: &str) -> &'static str {

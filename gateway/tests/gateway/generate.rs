@@ -81,8 +81,7 @@ async fn a_stream_is_one_event_and_no_more() {
         assert_eq!(reply.header("cache-control"), Some("no-store"));
         assert_eq!(reply.header("x-accel-buffering"), Some("no"));
         let text = reply.text();
-        let event =
-            text.strip_prefix("data: ").and_then(|text| text.strip_suffix("\n\n")).expect("one event");
+        let event = text.strip_circumfix("data: ", "\n\n").expect("one event");
         assert!(!event.contains('\n'));
         let event: Value = serde_json::from_str(event).unwrap();
         assert_eq!(

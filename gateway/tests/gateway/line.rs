@@ -143,9 +143,9 @@ fn outputs(model: &str, inputs: Vec<Tensor>) -> Result<Vec<Tensor>, Fault> {
             let [a, b] = &inputs[..] else {
                 return Err(Fault::new(FaultCode::InvalidParams, "add takes the inputs a and b"));
             };
-            let number = |bytes: &[u8]| f32::from_le_bytes(bytes.try_into().unwrap());
-            let pairs = a.bytes.chunks_exact(4).zip(b.bytes.chunks_exact(4));
-            let sums: Vec<f32> = pairs.map(|(a, b)| number(a) + number(b)).collect();
+            let pairs = a.bytes.as_chunks().0.iter().zip(b.bytes.as_chunks().0);
+            let sums: Vec<f32> =
+                pairs.map(|(a, b)| f32::from_le_bytes(*a) + f32::from_le_bytes(*b)).collect();
             vec![fp32("sum", a.shape.dims(), &sums)]
         }
         "nan" => vec![fp32("x", &[2], &[f32::NAN, 1.0])],

@@ -27,7 +27,7 @@ const LOGIN: &str = "/v1/login";
 
 fn is_public(path: &str) -> bool {
     let path = path.trim_start_matches('/');
-    let short = path.strip_suffix('z').unwrap_or(path);
+    let short = path.trim_suffix('z');
     path.starts_with("v2/health/") || path.starts_with("page/") || PUBLIC.contains(&short)
 }
 

@@ -16,7 +16,7 @@ const SCANNED_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the value of a top-level field, unless it is null. The rest of the document may be truncated or invalid.
 pub(crate) fn top_level(document: &[u8], name: &str) -> Option<Value> {
-    let document = document.strip_prefix(b"\xef\xbb\xbf").unwrap_or(document);
+    let document = document.trim_prefix(b"\xef\xbb\xbf");
     let document = &document[..document.len().min(SCANNED_BYTES_MAX)];
     let mut found = None;
     let finder = Finder { name, found: &mut found };
@@ -31,7 +31,7 @@ pub(crate) fn is_json(document: &[u8]) -> bool {
 
 /// Returns the object with a field appended, or `None` if `document` is not an object.
 pub(crate) fn append(document: &[u8], name: &str, value: &Value) -> Option<Vec<u8>> {
-    let fields = document.trim_ascii().strip_prefix(b"{")?.strip_suffix(b"}")?;
+    let fields = document.trim_ascii().strip_circumfix(b"{", b"}")?;
     let comma = if fields.trim_ascii().is_empty() { "" } else { "," };
     Some([b"{".as_slice(), fields, format!("{comma}\"{name}\":{value}}}").as_bytes()].concat())
 }

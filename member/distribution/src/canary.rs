@@ -30,5 +30,5 @@ pub fn without_canary(settings: &str) -> Option<String> {
     lines
         .next()?
         .ends_with(ADDED_SUFFIX)
-        .then(|| lines.map(|line| line.strip_prefix(OVERRIDDEN_PREFIX).unwrap_or(line)).collect())
+        .then(|| lines.map(|line| line.trim_prefix(OVERRIDDEN_PREFIX)).collect())
 }

@@ -17,7 +17,7 @@ const EXTENSIONS: [&str; 12] =
 
 /// Strips the version's directory from a path. A file means the same inside and beside that directory.
 fn strip_version_dir(path: &str) -> &str {
-    path.strip_prefix(VERSION_PREFIX).unwrap_or(path)
+    path.trim_prefix(VERSION_PREFIX)
 }
 
 /// Whether a later version can inherit the file at this path of a manifest.

@@ -22,7 +22,7 @@ pub(crate) fn check(config: &Config, roles: Roles, reserved: &[&str]) -> Result<
     if !reserved.contains(&"member.listen") {
         UdpSocket::bind(address).map_err(|source| bind_error(&BindError::Listen { address, source }))?;
     }
-    let http = Some(config.gateway.http).filter(|_| !reserved.contains(&"gateway.http"));
+    let http = (!reserved.contains(&"gateway.http")).then_some(config.gateway.http);
     let ports = [("http", http), ("grpc", config.gateway.grpc)];
     for (setting, address) in ports.into_iter().filter(|_| roles.gateway) {
         let Some(address) = address else { continue };

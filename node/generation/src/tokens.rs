@@ -134,7 +134,7 @@ impl TextTokenizer {
         if self.tokenizer.get_added_vocabulary().is_special_token(&word) {
             return String::new();
         }
-        String::from_utf8_lossy(&encoding.bytes(&word)).into_owned()
+        String::from_utf8_lossy_owned(encoding.bytes(&word))
     }
 
     /// Returns a token's bytes if they are not whole characters, which its [`piece`](Self::piece) cannot show.
@@ -193,7 +193,7 @@ impl ByteEncoding {
         match self {
             Self::ByteLevel => token.chars().filter_map(byte_of).collect(),
             Self::ByteFallback { space } => {
-                let byte = token.strip_prefix("<0x").and_then(|rest| rest.strip_suffix('>'));
+                let byte = token.strip_circumfix("<0x", '>');
                 match byte.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
                     Some(byte) => vec![byte],
                     None => token.replace(space, " ").into_bytes(),

@@ -143,7 +143,7 @@ impl LocalVersion {
         } else {
             (directory, name_of(&path.with_extension("")))
         };
-        let file = path.strip_prefix(root).unwrap_or(path);
+        let file = path.trim_prefix(root);
         PipelineNeeds::read(root, file, schema)?;
         let files = shared_files(root, file, &pipeline_stamps(root, file));
         let files =

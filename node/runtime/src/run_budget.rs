@@ -197,7 +197,7 @@ impl Account {
 
     fn try_add(&self, bytes: u64, ceiling: u64) -> bool {
         let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= ceiling);
-        bytes == 0 || self.budget.used.fetch_update(Relaxed, Relaxed, add).is_ok()
+        bytes == 0 || self.budget.used.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     fn try_reserve(&mut self, bytes: u64) -> bool {
@@ -245,7 +245,7 @@ mod tests {
     /// Simulates a run that allocates blocks of these sizes, in MiB.
     fn allocates(blocks: &[u64]) -> Result<(), RunError> {
         let has_all = blocks.iter().all(|block| try_charge(block * MIB));
-        has_all.then_some(()).ok_or_else(|| RunError::Failed("std::bad_alloc".to_owned()))
+        has_all.ok_or_else(|| RunError::Failed("std::bad_alloc".to_owned()))
     }
 
     fn holding(budget: &Arc<RunBudget>, mebibytes: u64) -> Account {

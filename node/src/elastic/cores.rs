@@ -99,7 +99,7 @@ impl Cores {
 
     fn try_take(&self, count: usize, reserved: usize) -> bool {
         let more = |busy: usize| (busy + count + reserved <= self.total).then_some(busy + count);
-        self.busy.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).is_ok()
+        self.busy.try_update(Ordering::AcqRel, Ordering::Acquire, more).is_ok()
     }
 }
 

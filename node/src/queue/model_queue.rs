@@ -205,7 +205,7 @@ impl ModelQueue {
     pub(super) fn try_reserve_session(&self) -> bool {
         let take = |sessions_held| (sessions_held < self.sessions).then_some(sessions_held + 1);
         self.queued_total() == 0
-            && self.sessions_held.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
+            && self.sessions_held.try_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
     }
 
     /// Takes a session for a queued call, and returns whether that overtakes a reservation.

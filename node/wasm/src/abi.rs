@@ -96,8 +96,10 @@ impl<'a> InputLayout<'a> {
             let padded = (0..RANK_MAX).map(|axis| dims.get(axis).map_or(0, |dim| *dim as u32));
             let data = [address + *offset as u32, input.bytes.len() as u32];
             let words = [code(input.datatype), dims.len() as u32].into_iter().chain(padded).chain(data);
-            for (place, word) in block[index * TENSOR_BYTES..].chunks_exact_mut(WORD_BYTES).zip(words) {
-                place.copy_from_slice(&word.to_le_bytes());
+            for (place, word) in
+                block[index * TENSOR_BYTES..].as_chunks_mut::<WORD_BYTES>().0.iter_mut().zip(words)
+            {
+                *place = word.to_le_bytes();
             }
             block[*offset..][..input.bytes.len()].copy_from_slice(&input.bytes);
         }

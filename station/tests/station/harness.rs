@@ -136,7 +136,7 @@ impl Observer for Forward<Inspection> {
 
 /// Responds to each request with the markers of a JPEG file around a new number.
 async fn serve_snapshots(listener: TcpListener) {
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         let mut line = String::new();
         while stream.read_line(&mut line).await.is_ok_and(|bytes| bytes > 2) {}

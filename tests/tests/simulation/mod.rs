@@ -64,7 +64,6 @@ fn whatever_goes_wrong_no_rule_is_broken_in_many_seeds() {
     check_all(requested_seeds().unwrap_or_else(|| lineside_testing::seeds(SEEDS)));
 }
 
-#[expect(clippy::print_stderr, reason = "`just simulate` shows the summary")]
 fn check_all(seeds: Range<u64>) {
     let next = AtomicU64::new(seeds.start);
     let failed = AtomicBool::new(false);

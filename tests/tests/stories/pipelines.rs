@@ -127,8 +127,7 @@ async fn a_pipeline_answers_every_way_and_survives_a_killed_node() {
     };
     let more_responses = async || {
         let wanted = responses.load(Ordering::Acquire) + RESPONSES;
-        let reached =
-            async || (wanted <= responses.load(Ordering::Acquire)).then_some(()).ok_or(String::new());
+        let reached = async || (wanted <= responses.load(Ordering::Acquire)).ok_or(String::new());
         eventually("responses", reached).await;
     };
     let kill = async {

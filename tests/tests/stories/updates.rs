@@ -112,7 +112,7 @@ async fn push_rollback_and_push_again_fail_no_request_of_a_camera() {
         all_serve(&cluster, &ALL, "surface-defects", &[version]).await;
         answered.store(0, Relaxed);
         eventually("the camera gets that version", async || {
-            (answered.load(Relaxed) & 1 << version != 0).then_some(()).ok_or_else(|| "not yet".to_owned())
+            (answered.load(Relaxed) & 1 << version != 0).ok_or_else(|| "not yet".to_owned())
         })
         .await;
     };
@@ -233,7 +233,7 @@ async fn machine_that_was_off_brings_no_earlier_content_of_a_removed_model_back(
     put(&cluster.models().join("add/2/model.onnx"), &retrained(ADD, 4));
     eventually("the replaced file serves", async || {
         let now = content(&cluster, "press", "add").await;
-        (now.is_some() && now != before).then_some(()).ok_or_else(|| format!("{now:?}"))
+        (now.is_some() && now != before).ok_or_else(|| format!("{now:?}"))
     })
     .await;
     let said = run(&cluster, "press", &["models", "rm", "add", "--all"]).await;
@@ -286,9 +286,7 @@ async fn file_replaced_in_place_spreads_also_if_broken_for_a_moment_or_of_the_sa
     let spreads = async |before: Option<String>| {
         eventually("both serve the new content", async || {
             let now = [content(&cluster, "press", "add").await, content(&cluster, "weld", "add").await];
-            (now[0].is_some() && now[0] != before && now[0] == now[1])
-                .then_some(())
-                .ok_or_else(|| format!("{now:?}"))
+            (now[0].is_some() && now[0] != before && now[0] == now[1]).ok_or_else(|| format!("{now:?}"))
         })
         .await;
         status(&cluster, 0, "is healthy").await;

@@ -1,7 +1,5 @@
 //! Random commands on a model's versions: after each, every route of three members agrees with a small oracle.
 
-#![expect(clippy::print_stdout, reason = "a failed test shows its seed and its steps")]
-
 use lineside_tests::{TestCluster, eventually, released_binary};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};

@@ -41,7 +41,7 @@ static PIECES: LazyLock<Vec<Piece>> = LazyLock::new(|| {
         expected: &'a str,
     }
     let labels: Labels<'static> = serde_json::from_str(LABELS).expect("the embedded labels are valid");
-    let samples = labels.images.into_iter().zip(SURFACES.chunks_exact((SIDE * SIDE) as usize));
+    let samples = labels.images.into_iter().zip(SURFACES.as_chunks::<{ (SIDE * SIDE) as usize }>().0);
     samples
         .filter(|(sample, _)| sample.label == sample.expected)
         .filter_map(|(Sample { label, .. }, pixels)| {

@@ -70,7 +70,7 @@ fn check_small_stores(data_dir: &Path) -> Vec<(&'static str, Result<(), String>)
             }
             _ => serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok(),
         };
-        Some((name, is_valid.then_some(()).ok_or_else(|| "it is damaged".to_owned())))
+        Some((name, is_valid.ok_or_else(|| "it is damaged".to_owned())))
     };
     let files =
         ["settings.toml", "settings.revisions.json", "copies/desired.json"].into_iter().filter_map(parse);

@@ -73,7 +73,7 @@ pub(super) struct PushArgs {
 }
 
 fn percent(text: &str) -> Result<u8, &'static str> {
-    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    let number = text.trim_suffix('%').parse().ok();
     number.filter(|number| (1..=100).contains(number)).ok_or("write a whole number from 1 to 100")
 }
 

@@ -174,7 +174,7 @@ impl<'a> Choice<'a> {
 #[derive(Default)]
 struct Scan<'a> {
     /// The peers that are neither excluded nor skipped.
-    eligible: SmallVec<[Scored<'a>; 8]>,
+    eligible: SmallVec<Scored<'a>, 8>,
     /// The best ejected peer that is usable in panic mode.
     best_ejected: Option<Scored<'a>>,
     /// The excluded peer whose ejection ends first.

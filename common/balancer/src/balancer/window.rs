@@ -47,7 +47,7 @@ impl Window {
             Some((second << (2 * BITS)) | (successes.min(COUNT_MAX) << BITS) | failures.min(COUNT_MAX))
         };
         // The closure never returns `None`, so the update cannot fail.
-        let _ = word.fetch_update(Relaxed, Relaxed, increment);
+        let _ = word.try_update(Relaxed, Relaxed, increment);
     }
 
     /// Returns the totals of the last ten seconds, including the current one.

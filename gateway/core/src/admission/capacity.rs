@@ -193,7 +193,7 @@ impl Capacity {
 
 fn take(taken: &AtomicUsize, max: usize) -> bool {
     let add = |count: usize| (count < max).then_some(count + 1);
-    taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    taken.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
 }
 
 /// One of the gateway's `in_flight_max` requests, released when dropped.

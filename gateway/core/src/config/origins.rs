@@ -18,7 +18,7 @@ impl<'a> Parts<'a> {
         let (scheme, rest) =
             text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
         // A URL copied from a browser's address bar ends with a slash.
-        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let rest = rest.trim_suffix('/');
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') && rest.parse::<Ipv6Addr>().is_err() => {
                 (host, Some(port))
@@ -26,7 +26,7 @@ impl<'a> Parts<'a> {
             _ => (rest, None),
         };
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        Self { scheme, host: host.strip_suffix('.').unwrap_or(host), port }
+        Self { scheme, host: host.trim_suffix('.'), port }
     }
 
     /// Returns the port, or else the scheme's default, which browsers omit.
@@ -59,7 +59,7 @@ pub fn is_origin_pattern(entry: &str) -> bool {
         !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
     };
     let is_pattern = scheme.is_none_or(|scheme| consists_of(scheme, "+-."))
-        && (host == "*" || consists_of(host.strip_prefix("*.").unwrap_or(host), ".-_:"))
+        && (host == "*" || consists_of(host.trim_prefix("*."), ".-_:"))
         && port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
     // Released versions take any of these characters, and a gateway must still start with their settings.
     entry.len() <= ENTRY_BYTES_MAX && (is_pattern || consists_of(entry, ".-:[]"))

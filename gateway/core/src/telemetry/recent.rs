@@ -108,7 +108,7 @@ fn hash_of(value: impl Hash) -> u64 {
 }
 
 fn take_one(quota: &AtomicU32) -> bool {
-    quota.load(Relaxed) > 0 && quota.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    quota.load(Relaxed) > 0 && quota.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
 }
 
 /// Drops the oldest record of the most frequent cause.

@@ -157,7 +157,7 @@ impl Tracer {
 
     fn try_start_trace(&self) -> bool {
         self.own.load(Relaxed) > 0
-            && self.own.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+            && self.own.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Adds a request to its caller's trace, or to a new one. `traceparent` then names the request's own span.
@@ -264,7 +264,7 @@ impl Tracer {
 
     /// Ends the span of a failed call.
     pub(crate) fn traced_failure(&self, span: CallSpan, error: &CallError, fault: &Fault) {
-        let message = Some(fault.message.clone()).filter(|_| errors::status(fault.code).is_server_error());
+        let message = errors::status(fault.code).is_server_error().then(|| fault.message.clone());
         let failure = (fault.code.name().to_owned(), message.unwrap_or_default());
         self.send(span.finish(error.node(), error.attempts(), Some(failure)));
     }

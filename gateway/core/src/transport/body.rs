@@ -89,7 +89,7 @@ impl MemoryBudget {
     /// Takes `bytes` from the budget, all or none.
     fn take(&self, bytes: usize) -> bool {
         let add = |taken: usize| taken.checked_add(bytes).filter(|sum| *sum <= self.max);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 }
 

@@ -23,7 +23,7 @@ impl Host {
     pub fn parse(authority: &str) -> Option<Self> {
         let authority = Authority::try_from(authority).ok()?;
         let name = authority.host().trim_start_matches('[').trim_end_matches(']');
-        let name = name.strip_suffix('.').unwrap_or(name);
+        let name = name.trim_suffix('.');
         (!name.is_empty()).then(|| Self { name: name.to_ascii_lowercase(), port: authority.port_u16() })
     }
 

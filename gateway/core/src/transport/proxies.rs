@@ -40,7 +40,7 @@ pub fn client(peer: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> IpAddr 
 fn hop(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();
     let with_port = || text.parse::<std::net::SocketAddr>().ok().map(|address| address.ip());
-    let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
+    let in_brackets = || text.strip_circumfix('[', ']')?.parse().ok();
     let address: Option<IpAddr> = text.parse().ok().or_else(with_port).or_else(in_brackets);
     address.map(|address| address.to_canonical())
 }

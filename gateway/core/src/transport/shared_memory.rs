@@ -254,7 +254,7 @@ impl Destination {
 
 /// Opens the file that `shm_open` would open for `key`: directly in `directory`, and without following symbolic links.
 fn open(directory: &Path, key: &str) -> io::Result<File> {
-    let name = key.strip_prefix('/').unwrap_or(key);
+    let name = key.trim_prefix('/');
     if name.is_empty() || name.contains(['/', '\0']) || [".", ".."].contains(&name) {
         return Err(io::Error::other("a key is a name without slashes, such as \"/input_data\""));
     }

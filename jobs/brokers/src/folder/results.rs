@@ -237,7 +237,7 @@ impl Results {
         let at = stamp.length.checked_sub(tail.len() as u64);
         let sha256 = at
             .and_then(|at| file.read_exact_at(&mut tail, at).ok())
-            .and_then(|()| std::str::from_utf8(&tail).ok()?.strip_prefix(SHA256_KEY)?.strip_suffix("\"}"))
+            .and_then(|()| std::str::from_utf8(&tail).ok()?.strip_circumfix(SHA256_KEY, "\"}"))
             .filter(|sha256| is_sha256(sha256));
         Ok(Some(StoredResult { stamp, is_error, sha256: sha256.map(str::to_owned) }))
     }

@@ -49,7 +49,7 @@ fn each_file_of_a_destination_can_be_flipped_truncated_or_deleted() {
     // These images have no database, so they are set aside.
     let unpack = |machine: &Machine, number| {
         let (salvaged, files) = machine.salvage(number);
-        let original = |path: &Path| path.strip_prefix("restored/incomplete").unwrap_or(path).to_owned();
+        let original = |path: &Path| path.trim_prefix("restored/incomplete").to_owned();
         (salvaged, BTreeMap::from_iter(files.into_iter().map(|(path, bytes)| (original(&path), bytes))))
     };
     let (stored, expected) =

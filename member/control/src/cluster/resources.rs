@@ -64,7 +64,7 @@ fn cpu(stat: &str) -> Option<Usage> {
 
 fn memory(meminfo: &str) -> Option<Usage> {
     let bytes = |name: &str| {
-        let kib = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"))?;
+        let kib = meminfo.lines().find_map(|line| line.strip_circumfix(name, "kB"))?;
         kib.trim().parse::<u64>().ok()?.checked_mul(1024)
     };
     let total = bytes("MemTotal:")?;

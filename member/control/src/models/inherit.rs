@@ -176,7 +176,7 @@ impl Inheritance {
     /// Returns the file names, for display.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
-        self.files.keys().map(|path| path.strip_prefix("version/").unwrap_or(path).to_owned()).collect()
+        self.files.keys().map(|path| path.trim_prefix("version/").to_owned()).collect()
     }
 }
 

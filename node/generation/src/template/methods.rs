@@ -48,8 +48,8 @@ fn string_method(state: &State, text: &str, name: &str, arguments: &[Value]) -> 
         ("split" | "rsplit", _) => split(text, name == "rsplit", arguments)?,
         ("splitlines", _) => lines(text, arguments.first().is_some_and(Value::is_true)).collect(),
         ("title", _) => title(text).into(),
-        ("removeprefix", Some(prefix)) => text.strip_prefix(prefix).unwrap_or(text).into(),
-        ("removesuffix", Some(suffix)) => text.strip_suffix(suffix).unwrap_or(text).into(),
+        ("removeprefix", Some(prefix)) => text.trim_prefix(prefix).into(),
+        ("removesuffix", Some(suffix)) => text.trim_suffix(suffix).into(),
         ("partition", Some(separator)) => {
             triple(text.split_once(separator).map_or([text, "", ""], |(head, tail)| [head, separator, tail]))
         }

@@ -78,8 +78,8 @@ fn parameters<'a>(
         let continues = |rest: &str| !tool.is_strict && continues_call(rest, tool, &used);
         let (value, rest) = value(rest, is_lenient, continues).ok_or(Mismatch::Incomplete)?;
         // One line break on each side belongs to the tags.
-        let value = value.strip_prefix('\n').unwrap_or(value);
-        parameters.push((key, value.strip_suffix('\n').unwrap_or(value)));
+        let value = value.trim_prefix('\n');
+        parameters.push((key, value.trim_suffix('\n')));
         text = rest;
     }
 }

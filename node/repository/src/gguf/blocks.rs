@@ -167,8 +167,8 @@ impl BlockFormat {
             Self::Q3K => read_q3_k(bytes, to),
             Self::Q6K => read_q6_k(bytes, to),
             _ => {
-                for (to, group) in to.chunks_exact_mut(GROUP).zip(self.groups(bytes)) {
-                    to.copy_from_slice(&group.integers.map(|it| group.scale * f32::from(it) + group.bias));
+                for (to, group) in to.as_chunks_mut().0.iter_mut().zip(self.groups(bytes)) {
+                    *to = group.integers.map(|it| group.scale * f32::from(it) + group.bias);
                 }
             }
         }

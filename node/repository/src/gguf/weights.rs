@@ -122,8 +122,8 @@ impl Blocks {
             for Group { scale, bias, integers } in format.groups(bytes) {
                 self.scales.push(scale);
                 self.biases.push(bias + scale * f32::from(ZERO_POINT_4 - shift));
-                let pairs = integers.chunks_exact(2);
-                self.numbers.extend(pairs.map(|pair| stored(pair[0]) | stored(pair[1]) << 4));
+                let pairs = integers.as_chunks().0.iter();
+                self.numbers.extend(pairs.map(|&[low, high]| stored(low) | stored(high) << 4));
             }
         } else if format.is_symmetric() {
             for Group { scale, integers, .. } in format.groups(bytes) {
@@ -133,7 +133,7 @@ impl Blocks {
         } else {
             self.values.clear();
             format.read(bytes, &mut self.values);
-            for values in self.values.chunks_exact(BLOCK as usize) {
+            for values in self.values.as_chunks::<{ BLOCK as usize }>().0 {
                 let largest = values.iter().fold(0_f32, |largest, value| largest.max(value.abs()));
                 let scale = largest / 127.0;
                 let inverse = if scale > 0.0 { scale.recip() } else { 0.0 };

@@ -330,7 +330,7 @@ impl ProviderCache<'_> {
 
 fn known(name: &str) -> Result<&'static KnownProvider, OpenError> {
     let wanted = name.to_ascii_lowercase();
-    let wanted = wanted.strip_suffix("executionprovider").unwrap_or(&wanted);
+    let wanted = wanted.trim_suffix("executionprovider");
     KNOWN.iter().find(|known| known.names.contains(&wanted)).ok_or_else(|| {
         let names = KNOWN.iter().flat_map(|known| known.names);
         let nearest = spelling::closest(wanted, names.copied(), |known| (known.len() - 1) / 2);

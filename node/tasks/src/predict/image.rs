@@ -193,7 +193,7 @@ fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), String> {
 
 /// A small file can have many pixels. Rotating or converting them takes a second copy.
 fn charge(bytes: u64) -> Result<(), &'static str> {
-    try_charge(bytes.saturating_mul(2)).then_some(()).ok_or("the node has no memory to decode the image")
+    try_charge(bytes.saturating_mul(2)).ok_or("the node has no memory to decode the image")
 }
 
 fn orientation(exif: &[u8]) -> Orientation {
@@ -322,7 +322,7 @@ fn beginning(file: &[u8]) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use image::{
-        ExtendedColorType, ImageEncoder as _,
+        ExtendedColorType,
         codecs::{bmp::BmpEncoder, jpeg::JpegEncoder, png::PngEncoder, tiff::TiffEncoder},
     };
 

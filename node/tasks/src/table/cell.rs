@@ -133,7 +133,7 @@ impl ColumnType {
 /// A cell without the spaces around it, and without the quotes that a CSV reader leaves after a space.
 pub(super) fn bare(cell: &str) -> &str {
     let cell = cell.trim();
-    cell.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).map_or(cell, str::trim)
+    cell.strip_circumfix('"', '"').map_or(cell, str::trim)
 }
 
 /// Whether a cell is a word that a column of numbers takes.

@@ -32,7 +32,7 @@ impl Decimal {
     pub(super) fn normalize(self, text: &str) -> Option<String> {
         let (sign, unsigned) = match text.strip_prefix(['-', '\u{2212}']) {
             Some(unsigned) => ("-", unsigned),
-            None => ("", text.strip_prefix('+').unwrap_or(text)),
+            None => ("", text.trim_prefix('+')),
         };
         let (mantissa, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
         let (whole, fraction) = mantissa.split_once(self.separator()).unwrap_or((mantissa, ""));

@@ -194,7 +194,7 @@ impl TextTokenizer {
             let kept = truncated(ids, self.tokens_max, Side::Right);
             return Ok((Sequence::of(kept.to_vec()), kept.len() < ids.len()));
         }
-        match ids.strip_prefix(&self.leading[..]).and_then(|rest| rest.strip_suffix(&self.trailing[..])) {
+        match ids.strip_circumfix(&self.leading[..], &self.trailing[..]) {
             Some(text) => self.sequence(text, None, self.truncation_side),
             None => Err(format!(
                 "it lacks this model's special tokens, {:?} before the text and {:?} after it, {FOREIGN_IDS}",

@@ -105,8 +105,7 @@ fn feature(text: &str) -> Option<(&str, &str)> {
         return is_name(text.trim()).then_some((text.trim(), ""));
     };
     let (name, value) = (name.trim(), value.trim());
-    let within =
-        |quote: char| value.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.is_empty());
+    let within = |quote: char| value.strip_circumfix(quote, quote).filter(|inner| !inner.is_empty());
     let value = within('\'').or_else(|| within('"')).unwrap_or(value);
     let is_value = (1..=TEXT_BYTES_MAX).contains(&value.len()) && !value.contains(char::is_control);
     (is_name(name) && is_value).then_some((name, value))

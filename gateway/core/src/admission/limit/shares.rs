@@ -80,10 +80,8 @@ impl Shares {
     /// Takes a permit for `client`.
     pub(crate) fn try_acquire(&self, client: Client) -> Result<(), Overload> {
         let add = |count: usize| (count < self.max).then_some(count + 1);
-        let before = self
-            .in_use
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
-            .map_err(|_| Overload::Full)?;
+        let before =
+            self.in_use.try_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| Overload::Full)?;
         let client_held = self.by_client[client.index].fetch_add(1, Ordering::Relaxed);
         let group = &self.groups[client.group];
         let group_held = group.in_use.fetch_add(1, Ordering::Relaxed);

@@ -32,7 +32,7 @@ pub fn wants_plain(headers: &HeaderMap) -> bool {
 /// Converts OpenMetrics to the Prometheus text format, in which a counter has the name of its samples, and there are no
 /// `UNIT` or `EOF` lines.
 pub fn plain(text: &str) -> String {
-    let of = |line: &'_ str, kind: &str| line.strip_prefix("# TYPE ")?.strip_suffix(kind).map(str::to_owned);
+    let of = |line: &'_ str, kind: &str| line.strip_circumfix("# TYPE ", kind).map(str::to_owned);
     let counters: BTreeSet<_> = text.lines().filter_map(|line| of(line, " counter")).collect();
     let mut out = String::with_capacity(text.len());
     for line in text.lines() {

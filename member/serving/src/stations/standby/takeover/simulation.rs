@@ -269,7 +269,7 @@ impl Plant {
         self.machines[at].side.as_mut().unwrap().own.is_leaving = true;
         self.advance(5)?;
         let machine = &mut self.machines[at];
-        (machine.side, machine.paused) = (None, Some(self.now).filter(|_| !machine.is_disk_full));
+        (machine.side, machine.paused) = (None, (!machine.is_disk_full).then_some(self.now));
         Ok(())
     }
 

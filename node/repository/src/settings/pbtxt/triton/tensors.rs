@@ -69,7 +69,7 @@ pub(super) fn tensor(
         config.settings.limits.max_shape.insert(tensor.name.clone(), shape);
         config.record_line("limits.max_shape", field);
     }
-    tensor.dims = Some(dims).filter(|_| !is_reshaped);
+    tensor.dims = (!is_reshaped).then_some(dims);
     Ok(Some(tensor))
 }
 
