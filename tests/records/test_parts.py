@@ -26,11 +26,11 @@ def test_jobs_and_files_have_their_part(tmp_path):
         for body, headers in [
             (job | {"input": image | {"part": "Tür-1"}}, None),
             (job | {"part": 2}, None),
-            (job, {"X-Lineside-Part": "SN-3"}),
+            (job, {"X-Lineside-Part": "Größe-3".encode()}),
         ]:
             assert press.post("/v1/predictions", body, headers).status == 201
         parts = lambda: {record["part"] for record in press.command("records")["records"]}
-        press.wait_until(lambda: parts() == {"Gehäuse 7.png", "Tür-1", "2", "SN-3"})
+        press.wait_until(lambda: parts() == {"Gehäuse 7.png", "Tür-1", "2", "Größe-3"})
 
 
 def test_a_nok_warning_survives_a_kill(tmp_path):

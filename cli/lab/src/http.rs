@@ -167,7 +167,7 @@ impl Http {
         let mut request =
             Request::builder().method(method).uri(path).header(http::header::HOST, self.address.to_string());
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let request = request.body(Full::new(body)).map_err(io::Error::other)?;
         let response = timeout(RESPONSE_TIMEOUT, self.exchange(request)).await;

@@ -96,7 +96,7 @@ pub fn answer<'a>(
         let mut response =
             body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" });
         let texts = warnings.get().and_then(serde_json::Value::as_array).into_iter().flatten();
-        let values = texts.filter_map(|text| HeaderValue::from_str(text.as_str()?).ok());
+        let values = texts.filter_map(|text| HeaderValue::from_bytes(text.as_str()?.as_bytes()).ok());
         response.headers.extend(values.take(WARNINGS_MAX).map(|value| (WARNING, value)));
         Ok(response)
     })

@@ -293,7 +293,7 @@ fn http_request(request: Request) -> Result<http::Request<Bytes>, String> {
     let Request { method, target, headers, body } = request;
     let mut builder = http::Request::builder().method(method.as_str()).uri(target);
     for (name, value) in headers {
-        builder = builder.header(name, value);
+        builder = builder.header(name, value.into_bytes());
     }
     builder.body(body).map_err(|error| error.to_string())
 }
@@ -327,6 +327,8 @@ pub(super) async fn into_stored(response: Response<OutBody>) -> Result<Answer, S
         body.extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
     }
     let kept = head.headers.iter().filter(|(name, _)| !TRANSIENT_HEADERS.contains(name));
-    let headers = kept.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+    let headers = kept.filter_map(|(name, value)| {
+        Some((name.to_string(), str::from_utf8(value.as_bytes()).ok()?.to_owned()))
+    });
     Ok(Answer { status: head.status.as_u16(), headers: headers.collect(), body: body.into() })
 }

@@ -275,7 +275,7 @@ pub(super) fn stored_response(
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = headers.into_iter().filter(|(name, _)| name != lineside_brokers::MODEL_IDENTITY);
     let headers = headers.filter_map(|(name, value)| {
-        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value.into_bytes()).ok()?))
     });
     let headers = headers.collect();
     Ok(HttpResponse { headers, compress: true, ..HttpResponse::text(status, "", body).holding(reservation) })

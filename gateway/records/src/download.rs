@@ -58,7 +58,9 @@ pub(crate) async fn csv(
 
     let attachment = HeaderValue::from_static("attachment; filename=\"records.csv\"");
     let mut headers = vec![(header::CONTENT_DISPOSITION, attachment)];
-    let missing = HeaderValue::try_from(download.missing.join(", ")).ok().filter(|names| !names.is_empty());
+    let missing = HeaderValue::try_from(download.missing.join(", ").into_bytes())
+        .ok()
+        .filter(|names| !names.is_empty());
     headers.extend(missing.map(|names| (UNREACHABLE, names)));
     // A later error breaks the transfer, so that a part of the file does not pass for all of it.
     let rest = stream::try_unfold(download, async |mut download| {

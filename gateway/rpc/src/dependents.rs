@@ -162,7 +162,8 @@ impl Dependents {
 pub async fn warn(shard: &Shard, caller: &Caller, model: &str, mut response: HttpResponse) -> HttpResponse {
     if let Some(model) = model.parse().ok().filter(|_| response.status.is_success()) {
         let warnings = Dependents::of(shard, caller, &model).await.warnings(&model);
-        let values = warnings.into_iter().filter_map(|warning| HeaderValue::try_from(warning).ok());
+        let values =
+            warnings.into_iter().filter_map(|warning| HeaderValue::try_from(warning.into_bytes()).ok());
         response.headers.extend(values.take(HEADERS_MAX).map(|value| (WARNING, value)));
     }
     response

@@ -132,7 +132,8 @@ fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Resul
     for (name, value) in &params.parameters {
         let value = match (name.as_str(), value) {
             (Task::CONTENT_TYPE, Parameter::Text(media)) => {
-                let media = HeaderValue::from_str(media).map_err(|_| "the content type is invalid")?;
+                let media =
+                    HeaderValue::from_bytes(media.as_bytes()).map_err(|_| "the content type is invalid")?;
                 call.headers.insert(header::CONTENT_TYPE, media);
                 continue;
             }

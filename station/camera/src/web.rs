@@ -140,7 +140,10 @@ impl Session {
             let body = body_hash(challenge).map(str::as_bytes);
             let request = PasswordParams { username: user, password, uri, method: "GET", body };
             // The library's error would quote the request.
-            let value = challenge.respond(&request).ok().and_then(|value| HeaderValue::try_from(value).ok());
+            let value = challenge
+                .respond(&request)
+                .ok()
+                .and_then(|value| HeaderValue::try_from(value.into_bytes()).ok());
             let mut value =
                 value.ok_or_else(|| down("its login cannot be sent; use a user name in ASCII"))?;
             value.set_sensitive(true);

@@ -52,7 +52,7 @@ impl Source {
     pub fn headers(&self, mut add: impl FnMut(HeaderName, HeaderValue)) {
         if self.name == EDGE {
             add(SOURCE, HeaderValue::from_static(EDGE));
-        } else if let Ok(name) = HeaderValue::try_from(&self.name) {
+        } else if let Ok(name) = HeaderValue::from_bytes(self.name.as_bytes()) {
             add(SOURCE, name);
         }
         if let Some(reason) = self.reason {

@@ -156,7 +156,7 @@ mod tests {
 
     /// Reads the values of the prefix, the scheme and the host.
     fn base(values: &[&str]) -> Result<BaseUrl, Fault> {
-        let values = values.iter().map(|value| HeaderValue::from_str(value).unwrap());
+        let values = values.iter().map(|value| HeaderValue::from_bytes(value.as_bytes()).unwrap());
         BaseUrl::of(
             &[PREFIX, PROTO, HOST].map(http::HeaderName::from_static).into_iter().zip(values).collect(),
         )

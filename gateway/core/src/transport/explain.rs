@@ -60,7 +60,7 @@ pub fn write_with_upload(
         Record { request_id, total_us: total.as_micros(), upload_us: upload.as_micros(), flight, limits };
     let json = serde_json::to_string(&record).expect("numbers and ids are JSON");
     // A request's id has only characters that a header may have.
-    if let Ok(value) = HeaderValue::try_from(json) {
+    if let Ok(value) = HeaderValue::try_from(json.into_bytes()) {
         headers.insert(FLIGHT, value);
     }
     let ms = |us: u64| Duration::from_micros(us).as_secs_f64() * 1e3;

@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     fn headers(name: HeaderName, value: &str) -> HeaderMap {
-        HeaderMap::from_iter([(name, HeaderValue::from_str(value).expect("a legal value"))])
+        HeaderMap::from_iter([(name, HeaderValue::from_bytes(value.as_bytes()).expect("a legal value"))])
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::{
     io::{self, Read as _, Write as _},
 };
 
+use icu_properties::props::{EnumeratedProperty as _, GeneralCategory, GeneralCategoryGroup};
 use minijinja::{
     Environment, Error, State, Value, filters, functions,
     value::{Kwargs, Rest, ValueKind, ValueOrKwargs, from_args},
@@ -117,11 +118,9 @@ fn string_repr(out: &mut Formatter<'_>, text: &str) -> fmt::Result {
 }
 
 fn is_printable(character: char) -> bool {
-    if character.is_ascii() {
-        return !character.is_ascii_control();
-    }
-    // Rust escapes the same Unicode categories as Python, and combining marks only at the start of a string.
-    String::from_iter(['a', character]).escape_debug().nth(1) == Some(character)
+    const UNPRINTABLE: GeneralCategoryGroup =
+        GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
+    character == ' ' || !UNPRINTABLE.contains(GeneralCategory::for_char(character))
 }
 
 fn is_iterable(value: &Value) -> bool {

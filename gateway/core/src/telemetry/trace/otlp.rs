@@ -124,7 +124,10 @@ fn read_headers(file: &Path) -> Result<HeaderMap, String> {
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let header = |line: &str| {
         let (name, value) = line.split_once(':')?;
-        Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
+        Some((
+            HeaderName::try_from(name.trim()).ok()?,
+            HeaderValue::from_bytes(value.trim().as_bytes()).ok()?,
+        ))
     };
     // The error does not quote the line, which holds a secret.
     lines
