@@ -7,7 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use lineside_wire::{ClusterId, MemberState, NodeId};
 use mdns_sd::{
-    DaemonEvent, Error, IfKind, IfPredicate, Metrics, Receiver, ResolvedService, ScopedIp, ServiceDaemon,
+    DaemonEvent, Error, IfKind, IfPredicate, Receiver, ResolvedService, ScopedIp, ServiceDaemon,
     ServiceEvent, ServiceInfo,
 };
 use tokio::time::{Instant, sleep_until, timeout};
@@ -16,11 +16,6 @@ use crate::hint::{self, HintKind, Network, SERVICE, ServiceRecord};
 
 /// Delay before subscribing again. The daemon closes a subscription whose reader falls behind, as in a flood.
 const BROWSE_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Interval between checks of the daemon's cache, which has no limit of its own and which any host can fill.
-const CACHE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum cached records. A cluster needs about a dozen per member.
-const CACHED_RECORDS_MAX: i64 = 16 << 10;
 
 /// Delay before restarting a failed daemon.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
@@ -66,9 +61,6 @@ struct Daemon {
     events: Option<Receiver<ServiceEvent>>,
     browse_at: Instant,
     monitor: Option<Receiver<DaemonEvent>>,
-    check_cache_at: Instant,
-    /// The pending response to the last cache check.
-    metrics: Option<Receiver<Metrics>>,
 }
 
 impl Drop for Daemon {
@@ -213,10 +205,9 @@ impl Mdns {
         daemon.register(self.service()?)?;
         let events = daemon.browse(SERVICE)?;
         let browse_at = Instant::now();
-        let check_cache_at = browse_at + CACHE_CHECK_INTERVAL;
         let events = Some(events);
         let monitor = Some(monitor);
-        Ok(Daemon { daemon, events, browse_at, monitor, check_cache_at, metrics: None })
+        Ok(Daemon { daemon, events, browse_at, monitor })
     }
 
     /// Builds our service record. On each interface, the daemon announces only the addresses of that network.
@@ -330,26 +321,13 @@ impl Daemon {
                     None => std::future::pending().await,
                 }
             };
-            let metrics_response = async {
-                match &self.metrics {
-                    Some(metrics) => metrics.recv_async().await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
-                () = sleep_until(self.check_cache_at) => {
-                    self.check_cache_at = Instant::now() + CACHE_CHECK_INTERVAL;
-                    self.metrics = self.daemon.get_metrics().ok();
-                }
-                metrics = metrics_response => {
-                    self.metrics = None;
-                    if let Some(count) = metrics.ok().and_then(|metrics| cache_overflow(&metrics)) {
-                        let text = format!("too many mDNS records: {count} are held; discovery restarts \
-                                            shortly");
-                        return BrowseResult::Failed(Error::Msg(text));
-                    }
-                }
                 event = events.recv_async() => match event {
+                    // Any host can fill the cache, which then hides new members for up to 75 minutes.
+                    Ok(ServiceEvent::CacheFull(_)) => {
+                        let text = "too many mDNS records are held; discovery restarts shortly";
+                        return BrowseResult::Failed(Error::Msg(text.to_owned()));
+                    }
                     Ok(event) => return BrowseResult::Event(event),
                     Err(_) => {
                         self.events = None;
@@ -365,12 +343,6 @@ impl Daemon {
             }
         }
     }
-}
-
-/// Returns the number of cached records if it exceeds [`CACHED_RECORDS_MAX`].
-fn cache_overflow(metrics: &Metrics) -> Option<i64> {
-    let cached = metrics.iter().filter(|(name, _)| name.starts_with("cached-")).map(|(_, count)| *count);
-    Some(cached.fold(0, i64::saturating_add)).filter(|sum| *sum > CACHED_RECORDS_MAX)
 }
 
 fn log_daemon_event(event: &DaemonEvent) {
@@ -396,27 +368,5 @@ fn network_of(address: &if_addrs::IfAddr) -> Network {
     match address {
         if_addrs::IfAddr::V4(v4) => Network { ip: v4.ip.into(), prefix: v4.prefixlen },
         if_addrs::IfAddr::V6(v6) => Network { ip: v6.ip.into(), prefix: v6.prefixlen },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_flood_of_records_is_seen_in_the_daemons_own_counts() {
-        let daemon = ServiceDaemon::new().unwrap();
-        let mut counts = daemon.get_metrics().unwrap().recv_async().await.unwrap();
-        assert_eq!(cache_overflow(&counts), None);
-        // The daemon's names for what it holds: should they change, no flood would ever be seen.
-        for name in ["cached-ptr", "cached-srv", "cached-addr", "cached-txt"] {
-            assert!(counts.contains_key(name), "{name} is not among {counts:?}");
-        }
-        counts.insert("cached-addr".to_owned(), CACHED_RECORDS_MAX);
-        counts.insert("respond".to_owned(), CACHED_RECORDS_MAX);
-        assert_eq!(cache_overflow(&counts), None);
-        counts.insert("cached-ptr".to_owned(), 1);
-        assert_eq!(cache_overflow(&counts), Some(CACHED_RECORDS_MAX + 1));
-        daemon.shutdown().unwrap();
     }
 }
