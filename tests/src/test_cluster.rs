@@ -366,7 +366,10 @@ impl Drop for TestCluster {
             return;
         }
         for (name, member) in &self.members {
-            #[allow(clippy::print_stderr, reason = "a story that failed shows what its members said")]
+            #[cfg_attr(
+                not(test),
+                expect(clippy::print_stderr, reason = "a story that failed shows what its members said")
+            )]
             {
                 eprintln!("── {name} ──\n{}", member.log());
             }
