@@ -158,3 +158,14 @@ def test_requests_of_random_lengths_leave_the_memory_flat(tmp_path):
     early, late = statistics.median(samples[10:20]), statistics.median(samples[-10:])
     print(f"private MiB: {early:.1f} in the second tenth, {late:.1f} in the last")
     assert late < early + 4, samples
+
+
+def test_an_idle_member_returns_the_memory_of_a_burst(tmp_path):
+    with Member(tmp_path, models=copy_models(tmp_path / "models", ["add"])) as press:
+        press.wait_for_models(["add"])
+        used = lambda: mebibytes(process_id(press), "RssAnon")
+        before, body = used(), b'{"a": [1], "b": [2]}'.ljust(12 << 20)
+        with ThreadPoolExecutor(8) as threads:
+            assert set(threads.map(lambda _: press.post("/v2/models/add/generate", body).status, range(24))) == {200}
+        assert used() > before + 24
+        press.wait_until(lambda: used() < before + 24)
