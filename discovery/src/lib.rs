@@ -55,7 +55,7 @@
 //! | Packet size | 1100 bytes ([`PACKET_BYTES_MAX`]) |
 //! | Queued packets and greetings | 1024 (64 per member) and 64; more are dropped |
 //! | Members hinted by mDNS | 256, with 8 addresses each; more are ignored |
-//! | Cached mDNS records | 16,384, checked every 10 s; above it the daemon restarts after a pause |
+//! | Cached mDNS records | 10,000, which is mdns-sd's limit; then the daemon restarts after a pause |
 //! | Concurrent dials | 4 |
 //! | Dials of one hinted address | One per 5 s, backing off to one per 60 s |
 //! | Concurrent state fetches | 16 |

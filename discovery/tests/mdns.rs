@@ -113,7 +113,7 @@ fn invented_instances(packet: u32) -> Vec<u8> {
 }
 
 #[tokio::test]
-#[ignore = "needs the machine alone"]
+#[ignore = "needs a network of its own"]
 async fn a_daemon_whose_cache_is_flooded_is_stopped() {
     let fixture = TestCluster::new();
     let member = fixture.start(71, Start { cluster: Some(ClusterId::from_bytes([0x71; 16])), ..BY_MDNS });
