@@ -11,10 +11,6 @@ use lineside_testing::Prerequisite;
 /// The library is missing and cannot be installed. The message says how to install it by hand.
 pub fn library() -> &'static Path {
     static LIBRARY: Prerequisite<PathBuf> = Prerequisite::new(|| {
-        #[cfg_attr(
-            not(test),
-            expect(clippy::print_stderr, reason = "a story that waits for a download says so")
-        )]
         let found = runtime::ensure(None, &mut |line| eprintln!("{line}"));
         found
             .map(|found| found.path)

@@ -366,13 +366,7 @@ impl Drop for TestCluster {
             return;
         }
         for (name, member) in &self.members {
-            #[cfg_attr(
-                not(test),
-                expect(clippy::print_stderr, reason = "a story that failed shows what its members said")
-            )]
-            {
-                eprintln!("── {name} ──\n{}", member.log());
-            }
+            eprintln!("── {name} ──\n{}", member.log());
         }
     }
 }

@@ -18,8 +18,6 @@
 //! Systems run in turn, A B B A, in one invocation, so that a machine whose speed drifts treats both alike; a system
 //! against itself (the null pair) shows how much of a ratio is noise. CPU is that of all processes together.
 
-#![cfg_attr(not(test), expect(clippy::print_stdout, reason = "a benchmark talks to a terminal"))]
-
 mod children;
 mod compare;
 mod copies;
