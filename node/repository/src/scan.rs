@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     contents::{FileContents, operator},
+    external::External,
     reader::{Reader, WalkError},
 };
 #[expect(deprecated, reason = "released programs import it from here")]
@@ -161,7 +162,7 @@ pub fn analyze(model: &Path, limits: &ModelLimits) -> Result<(ScannedModel, Grap
         let sha256 = Sha256::of_file(file).map_err(unreadable)?;
         return Ok((ScannedModel { sha256, bytes, ..ScannedModel::default() }, GraphAnalysis::default()));
     }
-    let (contents, own_hash) = read(&mut file, bytes, &limits.domains).map_err(|error| match error {
+    let (mut contents, own_hash) = read(&mut file, bytes, &limits.domains).map_err(|error| match error {
         WalkError::Read(error) => unreadable(error),
         WalkError::Rule(text) => ScanError::Rule(text),
         WalkError::Malformed(text) => ScanError::NotAModel(describe_invalid_file(model, &text)),
@@ -175,6 +176,14 @@ pub fn analyze(model: &Path, limits: &ModelLimits) -> Result<(ScannedModel, Grap
     }
     lines.sort();
     let sha256 = if weights.is_empty() { own_hash } else { Sha256::of(lines.concat().as_bytes()) };
+    for (position, tensor) in std::mem::take(&mut contents.external_literals) {
+        let read = |it: &External| {
+            weights.iter().find(|file| file.path == Path::new(&it.location))?.read(directory, it).ok()
+        };
+        if let Some(literal) = tensor.external_literal(read) {
+            contents.graph.initializers[position].1 = literal;
+        }
+    }
     let analysis = GraphAnalysis::of(&contents);
     let scanned = ScannedModel {
         sha256,

@@ -73,6 +73,8 @@ pub(super) struct FileContents {
     pub(super) foreign: BTreeMap<(String, String), u64>,
     /// The external weights files by their declared path, each with the tensor that ends furthest into it.
     pub(super) external: BTreeMap<String, External>,
+    /// The small initializers in those files, each with its position in the graph.
+    pub(super) external_literals: Vec<(usize, Tensor)>,
     pub(super) weight_bytes: u64,
     pub(super) metadata: BTreeMap<String, String>,
     /// The size of the sparse tensors once they are densified.

@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File, Metadata, OpenOptions},
     io::{self, Read as _},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Component, Path, PathBuf},
 };
 
@@ -63,6 +63,13 @@ impl Weights {
         self.open(&path)
             .and_then(Sha256::of_file)
             .map_err(|error| ScanError::Unreadable { path: path.clone(), error })
+    }
+
+    /// Reads a small tensor of the file.
+    pub(super) fn read(&self, directory: &Path, tensor: &External) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; tensor.bytes as usize];
+        self.open(&directory.join(&self.path))?.get_ref().read_exact_at(&mut bytes, tensor.offset)?;
+        Ok(bytes)
     }
 
     /// Opens the file, and fails if it is no longer the one that was validated.

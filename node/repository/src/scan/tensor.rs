@@ -265,6 +265,22 @@ impl Tensor {
         Literal { dims: self.dims.clone(), elements, floats }
     }
 
+    /// Returns the tensor if it is in another file, and small enough for a [`Literal`] to have its elements.
+    pub(super) fn into_small_external(self) -> Option<Self> {
+        (!self.external_data.is_empty() && self.elements() <= NUMBERS_MAX as u128).then_some(self)
+    }
+
+    /// Returns the literal of a small tensor, whose bytes `read` gets from their file.
+    pub(super) fn external_literal(
+        mut self,
+        read: impl FnOnce(&External) -> Option<Vec<u8>>,
+    ) -> Option<Literal> {
+        let bytes = (self.elements() as u64 * self.bits()).div_ceil(8);
+        self.raw_head = read(&External { bytes, ..self.check().ok()?? })?;
+        (self.raw, self.external_data) = (bytes, Vec::new());
+        Some(self.literal())
+    }
+
     /// The first elements, for FP32 and FP16.
     fn floats(&self) -> Vec<f32> {
         let bytes = if self.raw > 0 { &self.raw_head } else { &self.float_head };

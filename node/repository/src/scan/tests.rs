@@ -149,3 +149,21 @@ fn dynamic_quantization_is_found_in_subgraphs_and_functions() {
     assert!(is_found(plain("Block"), &message(25, &[text(1, "Block"), body].concat())));
     assert!(!is_found(plain("QuantizeLinear"), &[]));
 }
+
+#[test]
+fn constants_in_an_external_file_tell_the_normalisation_too() {
+    use lineside_onnx::{FLOAT, Length, OnnxGraph};
+
+    for (centre, factor) in [(0.5_f32, 1.0 / 255.0), (127.5, 1.0)] {
+        let (directory, mut graph) = (tempfile::tempdir().unwrap(), OnnxGraph::default());
+        graph.input("image", FLOAT, &[1, 1, 8, 8].map(Length::Is));
+        graph.external("centre", FLOAT, &[1], "weights", 4);
+        let centred = graph.node("Sub", &["image", "centre"], &[]);
+        graph.node("Relu", &[&centred], &[]);
+        let model = directory.path().join("model.onnx");
+        std::fs::write(&model, graph.into_model("centred", &[], &[])).unwrap();
+        std::fs::write(directory.path().join("weights"), [[0; 4], centre.to_le_bytes()].concat()).unwrap();
+        let (_, analysis) = analyze(&model, &ModelLimits::default()).unwrap();
+        assert_eq!(analysis.pixel_scale.map(|scale| scale.factor), Some(factor));
+    }
+}

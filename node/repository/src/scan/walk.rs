@@ -16,6 +16,9 @@ use crate::graph::{
     name_hash,
 };
 
+/// The most constants that are read from external files. Later ones count as unknown.
+const EXTERNAL_LITERALS_MAX: usize = 1024;
+
 /// The maximum number of tensors in a file, including those in attributes. A node has a few at most.
 const TENSORS_MAX: u64 = 1_000_000;
 
@@ -188,6 +191,7 @@ impl<R: Read> Walk<'_, R> {
                 }
                 (5, Value::Span(initializer)) => {
                     let mut tensor = self.tensor(initializer)?;
+                    let position = self.contents.graph.initializers.len();
                     if span.is_top_level() {
                         self.contents.graph.add_initializer(name_hash(&tensor.name), tensor.literal());
                     }
@@ -196,6 +200,11 @@ impl<R: Read> Walk<'_, R> {
                     }
                     if let Some(numbers) = tensor.small_integers() {
                         self.contents.constant(name_hash(&tensor.name), &numbers);
+                    }
+                    let is_added = position < self.contents.graph.initializers.len();
+                    if is_added && self.contents.external_literals.len() < EXTERNAL_LITERALS_MAX {
+                        let small = tensor.into_small_external();
+                        self.contents.external_literals.extend(small.map(|tensor| (position, tensor)));
                     }
                 }
                 // A subgraph's inputs and outputs are not the model's.
