@@ -192,6 +192,7 @@ mod tests {
                 node,
                 load: LoadReport::default(),
                 queue_us: 5,
+                model_load_us: 0,
                 run_us: 7,
                 attempts: 2,
                 batch: 1,

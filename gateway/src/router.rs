@@ -155,6 +155,7 @@ impl<'a> Exchange<'a> {
                 id,
                 arrived: Instant::now(),
                 model: OnceLock::new(),
+                load_time: OnceLock::new(),
                 left: Allowances::default(),
                 body_read: body.is_end_stream(),
                 broken: false,

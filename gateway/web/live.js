@@ -28,7 +28,7 @@ import { deleteKey, readKey, writeKey } from "./stored-key.js";
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
  *   kept?: boolean, verdict?: string, source?: string, reason?: string, kind: string, node_name?: string, limit?: string,
- *   client?: {name?: string, id?: string, address?: string}, upload_us: number, link_us: number, transfer_us: number,
+ *   client?: {name?: string, id?: string, address?: string}, upload_us: number, load_us?: number, link_us: number, transfer_us: number,
  *   kinds?: string[], other_ids?: string[], failed_attempts?: {node_name: string, outcome: string, duration_us: number}[]}} Request
  * @typedef {{gateways: Record<string, GatewayLoad>, links: {node: string, bytes_per_second?: number}[],
  *   policy: string, rate_per_second: number, burst: number, bytes_per_second: number, model_rate_per_second: number,

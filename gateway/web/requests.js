@@ -182,7 +182,7 @@ async function open(key, request) {
 
 /** @param {Request[]} group */
 function more(group) {
-  const [{ message, client, limit, failed_attempts = [], upload_us, link_us, transfer_us }] = group;
+  const [{ message, client, limit, failed_attempts = [], upload_us, link_us, transfer_us, load_us = 0 }] = group;
   const { picture, path, answer, error } = opened;
   return [
     idsOf(group[0]).map((id) => h("p", null, h("code", null, id))),
@@ -194,6 +194,7 @@ function more(group) {
       upload_us > 0 && [t.upload, duration(upload_us)],
       link_us > 0 && [t.linkWait, duration(link_us)],
       transfer_us > 0 && [t.transfer, duration(transfer_us)],
+      load_us > 0 && [t.modelLoad, duration(load_us)],
     ),
     group.length > 1 && h("p", { class: "small" }, t.timesSince(group.length, exact(group[group.length - 1].at))),
     picture && h("figure", null, h("img", { src: picture, alt: t.picture })),

@@ -64,25 +64,27 @@ function choose(target, dropped) {
 
 /** @param {string} target @param {File[]} files The model is the last. */
 function uploadForm(target, files) {
-  const { sent, settingsOnly } = upload;
+  const { sent, settingsOnly, error } = upload;
+  const passesBadParts = error instanceof Refused && error.code.toUpperCase() === "MODEL_REJECTED";
   const users = target && dependents(target)?.join(", ");
   const stem = files[files.length - 1].name.replace(/\.\w+$/, "").replace(/[^\w.-]+/g, "-");
   return h(
     "form",
-    { key: files.map((file) => file.name).join(), class: "row ask", onsubmit: (/** @type {SubmitEvent} */ event) => send(formData(event).name ?? target, files) },
+    { key: files.map((file) => file.name).join(), class: "row ask", onsubmit: (/** @type {SubmitEvent} */ event) => send(formData(event).name ?? target, files, event.submitter?.id === "accept") },
     h("p", null, files.map((file) => [h("b", null, file.name), h("small", null, ` ${size(file.size)} `)])),
     !target && h("label", null, t.modelName, h("input", { name: "name", required: true, value: stem === "model" ? "" : stem, autocomplete: "off", spellcheck: "false", mount: focus })),
     h("button", { class: "main", disabled: sent !== undefined, mount: target && focus }, t.upload),
+    passesBadParts && h("button", { id: "accept", class: "quiet" }, t.uploadAnyway),
     // Once all is sent, the gateway goes on by itself.
     sent !== 1 && h("button", { type: "button", class: "quiet", onclick: () => setUpload({ target }) }, t.cancel),
     sent === undefined ? news.models.length > 0 && h("p", { class: "small" }, settingsOnly ? t.settingsOnlyWhy : t.uploadWhy, users && ` ${t.usedBy(users)}`) : h("p", { role: "status" }, h("meter", { value: sent, "aria-label": t.upload }), sent < 1 ? t.uploading : t.validating),
   );
 }
 
-/** @param {string} name @param {File[]} files */
-async function send(name, files) {
+/** @param {string} name @param {File[]} files @param {boolean} accept Whether it may pass known bad parts. */
+async function send(name, files, accept) {
   const [own, address, request] = [upload, location.hash, new AbortController()];
-  const query = files.slice(0, own.settingsOnly ? undefined : -1).map((file) => `with=${encodeURIComponent(file.name)}:${file.size}`).join("&");
+  const query = files.slice(0, own.settingsOnly ? undefined : -1).map((file) => `with=${encodeURIComponent(file.name)}:${file.size}`).concat(accept ? "accept=true" : []).join("&");
   const path = `/v2/repository/models/${encodeURIComponent(name)}${query && `?${query}`}`;
   Object.assign(own, { request, sent: 0, error: undefined });
   changed();

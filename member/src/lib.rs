@@ -73,8 +73,9 @@ pub use lineside_member_control::{
     data_dir::{is_in_use, state_directory},
     error::{FailureKind, MemberError, reasons},
     models::{
-        Inheritance, Push, PushError, ask_desired, check_rollback, inherited_signature_path, is_by_removal,
-        lacks_version, on_thread, push_targets, signature_path, signed_contents,
+        Inheritance, KnownBadOrder, Push, PushError, ask_desired, await_withdrawal, check_rollback,
+        inherited_signature_path, is_by_removal, lacks_version, on_thread, push_targets, signature_path,
+        signed_contents,
     },
     pushed_settings::push::{ApplyError, SettingsPush},
     reload_signal::ReloadSignal,

@@ -206,6 +206,7 @@ impl WatchedVersion {
             node: self.node,
             load: job.permit.finish(),
             queue_us: u64::try_from(waited.as_micros()).unwrap_or(u64::MAX),
+            model_load_us: 0,
             run_us: 0,
             attempts: 1,
             batch: 1,

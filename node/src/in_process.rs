@@ -64,7 +64,10 @@ impl NodeService {
     pub fn is_idle(&self, model: &ModelName, version: Option<ModelVersion>) -> bool {
         let node_state = &self.node_state;
         node_state.queue.has_idle_slot()
-            && node_state.loaded_models.find(model, version).is_ok_and(|model| model.queue.has_idle_session())
+            && node_state
+                .loaded_models
+                .for_call(model, version)
+                .is_ok_and(|model| model.queue.has_idle_session())
     }
 
     /// Starts an in-process inference.

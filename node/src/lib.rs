@@ -62,6 +62,7 @@
 //!     control: ModelControl::Explicit { load: None },
 //!     on_demand: false,
 //!     memory_max: None,
+//!     idle_timeout: None,
 //!     trial: None,
 //!     schema_trial: None,
 //!     isolation: None,
@@ -114,6 +115,7 @@ mod thread_guard;
 pub mod validation;
 mod warm_up;
 mod worker;
+mod writers;
 
 use std::{io, path::Path};
 
@@ -130,7 +132,7 @@ pub use lineside_node_repository::settings::Precision;
 pub use lineside_node_repository::{
     ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RejectedEntry, Replica, RepositoryVersion,
     VersionFiles, VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts,
-    load_check::LoadCheck, received_path, received_steps,
+    load_check::LoadCheck, open_files::OpenFiles, place_of, received_path, received_steps,
 };
 pub use lineside_node_runtime::{
     backend::ExecutionOverride,

@@ -3,20 +3,21 @@
 //! Readers take a snapshot without a lock; every change publishes a new one and notifies subscribers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use lineside_node_repository::{
-    MODELS_MAX, RejectedEntry, RepositoryVersion, Signature, VersionFiles, VersionId, clipped,
+    ClusterModels, MODELS_MAX, RejectedEntry, RepositoryVersion, Signature, VersionFiles, VersionId,
+    WITHDRAWN, clipped,
 };
 use lineside_wire::{
-    Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, SharedPipeline,
-    StatisticsParams, UsedModel,
+    Fault, FaultCode, LoadCounts, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion,
+    SharedPipeline, StatisticsParams, UsedModel,
 };
 use tokio::sync::watch;
 
@@ -27,6 +28,9 @@ const REASON_CHARS_MAX: usize = 500;
 
 /// The retry delay for a model that is loading.
 const LOADING_RETRY_MS: u64 = 500;
+
+/// Returns whether a version must not respond.
+pub(crate) type IsWithdrawn = Box<dyn Fn(&VersionId) -> bool + Send>;
 
 type Table = BTreeMap<ModelName, BTreeMap<ModelVersion, Entry>>;
 
@@ -39,6 +43,31 @@ struct Entry {
     info: Arc<ModelInfo>,
     /// `Some` while the version serves.
     model: Option<Arc<Model>>,
+    /// Whether the version, or that of one of its steps, must not respond. Set on insertion.
+    is_withdrawn: bool,
+}
+
+impl Entry {
+    fn new(info: ModelInfo, model: Option<Arc<Model>>) -> Self {
+        Self { info: Arc::new(info), model, is_withdrawn: false }
+    }
+
+    fn is_among(&self, is_withdrawn: &IsWithdrawn) -> bool {
+        match &self.model {
+            Some(model) => model.versions().any(is_withdrawn),
+            None => is_withdrawn(&VersionId { name: self.info.name.clone(), version: self.info.version }),
+        }
+    }
+
+    /// Returns the description, in which a withdrawn version takes no requests.
+    fn listed(&self) -> ModelInfo {
+        let mut info = ModelInfo::clone(&self.info);
+        if self.is_withdrawn && info.takes_requests() {
+            (info.state, info.reason, info.slots) = (ModelState::Unavailable, Some(WITHDRAWN.to_owned()), 0);
+            info.engine.iter_mut().for_each(|engine| engine.on_demand = false);
+        }
+        info
+    }
 }
 
 /// The listed model versions, with the loaded model of each that serves.
@@ -54,6 +83,11 @@ pub(crate) struct LoadedModels {
     version_files: ArcSwap<BTreeMap<ModelName, Vec<Arc<VersionFiles>>>>,
     /// `None` before the first scan.
     repository_versions: ArcSwapOption<Vec<RepositoryVersion>>,
+    /// Locked while the table changes, so that no version is inserted by an outdated rule.
+    is_withdrawn: Mutex<IsWithdrawn>,
+    /// The cluster's models that the loader has last applied in full.
+    applied: ArcSwap<ClusterModels>,
+    counts: ArcSwap<LoadCounts>,
     changed: watch::Sender<u64>,
     scanned: AtomicBool,
     closed: AtomicBool,
@@ -70,6 +104,9 @@ impl LoadedModels {
             pin_only: ArcSwap::default(),
             version_files: ArcSwap::default(),
             repository_versions: ArcSwapOption::default(),
+            is_withdrawn: Mutex::new(Box::new(|_| false)),
+            applied: ArcSwap::default(),
+            counts: ArcSwap::default(),
             changed: watch::Sender::new(0),
             scanned: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -77,38 +114,117 @@ impl LoadedModels {
     }
 
     /// Returns the model that serves a call. Without `version`, that is the default version.
+    pub(crate) fn for_call(
+        &self,
+        name: &ModelName,
+        version: Option<ModelVersion>,
+    ) -> Result<Arc<Model>, Fault> {
+        let table = self.table.load();
+        let entry = self.entry(&table, name, version)?;
+        entry
+            .model
+            .as_ref()
+            .filter(|_| !entry.is_withdrawn)
+            .cloned()
+            .ok_or_else(|| unavailable(&entry.listed()))
+    }
+
+    /// Returns a loaded model, even if it is withdrawn. Without `version`, that is the default version.
     pub(crate) fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<Arc<Model>, Fault> {
         let table = self.table.load();
-        let versions = table.get(name).ok_or_else(|| self.unknown(name, &table))?;
-        let entry = match version {
-            Some(version) => {
-                versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))?
-            }
-            None => self.default_entry(name, versions).ok_or_else(|| no_default(name))?,
-        };
+        let entry = self.entry(&table, name, version)?;
         entry.model.clone().ok_or_else(|| unavailable(&entry.info))
     }
 
-    /// Returns the entry for calls that name no version.
+    fn entry<'a>(
+        &self,
+        table: &'a Table,
+        name: &ModelName,
+        version: Option<ModelVersion>,
+    ) -> Result<&'a Entry, Fault> {
+        let versions = table.get(name).ok_or_else(|| self.unknown(name, table))?;
+        match version {
+            Some(version) => {
+                versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))
+            }
+            None => self.default_entry(name, versions).ok_or_else(|| no_default(name)),
+        }
+    }
+
+    /// Returns the entry for calls that name no version: a canary's baseline, else the highest that serves.
     fn default_entry<'a>(
         &self,
         name: &ModelName,
         versions: &'a BTreeMap<ModelVersion, Entry>,
     ) -> Option<&'a Entry> {
         let preferred = self.preferred.load().get(name).and_then(|version| versions.get(version));
-        preferred.filter(|entry| entry.model.is_some()).or_else(|| self.latest(name, versions))
+        preferred.filter(|entry| entry.model.is_some() && !entry.is_withdrawn).or_else(|| {
+            let pin_only = self.pin_only.load();
+            let pin_only = pin_only.get(name).map_or(&[][..], Vec::as_slice);
+            let entries = versions.values().filter(|entry| !pin_only.contains(&entry.info.version));
+            entries.max_by_key(|entry| {
+                (entry.info.takes_requests() && !entry.is_withdrawn, entry.info.precedence())
+            })
+        })
     }
 
-    /// Returns the highest ready version, else the highest that loads on demand, else the highest.
-    fn latest<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
-        let pin_only = self.pin_only.load();
-        let pin_only = pin_only.get(name).map_or(&[][..], Vec::as_slice);
-        let mut highest_first =
-            versions.values().rev().filter(|entry| !pin_only.contains(&entry.info.version));
-        let ready = highest_first.clone().find(|entry| entry.model.is_some());
-        ready
-            .or_else(|| highest_first.clone().find(|entry| is_on_demand(&entry.info)))
-            .or_else(|| highest_first.next())
+    /// Sets which versions must not respond. That applies at once, however long the loader is busy.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: IsWithdrawn) {
+        let mut rule = self.is_withdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        *rule = is_withdrawn;
+        let is_outdated = |entry: &Entry| entry.is_withdrawn != entry.is_among(&rule);
+        if self.table.load().values().flat_map(BTreeMap::values).any(is_outdated) {
+            self.table.rcu(|table| {
+                let mut table = Table::clone(table);
+                let entries = table.values_mut().flat_map(BTreeMap::values_mut);
+                entries.for_each(|entry| entry.is_withdrawn = entry.is_among(&rule));
+                table
+            });
+            self.notify();
+        }
+    }
+
+    /// Returns the versions that could respond now, by themselves or as a step.
+    pub(crate) fn responding(&self) -> BTreeSet<VersionId> {
+        let (table, mut ids) = (self.table.load(), BTreeSet::new());
+        let entries = table.values().flat_map(BTreeMap::values);
+        for Entry { info, model, .. } in
+            entries.filter(|entry| entry.info.takes_requests() && !entry.is_withdrawn)
+        {
+            ids.insert(VersionId { name: info.name.clone(), version: info.version });
+            ids.extend(model.iter().flat_map(|model| model.versions()).cloned());
+        }
+        ids
+    }
+
+    pub(crate) fn applied(&self) -> Arc<ClusterModels> {
+        self.applied.load_full()
+    }
+
+    pub(crate) fn set_applied(&self, cluster: Arc<ClusterModels>) {
+        self.applied.store(cluster);
+        self.notify();
+    }
+
+    pub(crate) fn counts(&self) -> LoadCounts {
+        **self.counts.load()
+    }
+
+    /// Changes the counts. Only the loader calls this.
+    pub(crate) fn count(&self, change: impl FnOnce(&mut LoadCounts)) {
+        let mut counts = self.counts();
+        change(&mut counts);
+        self.counts.store(Arc::new(counts));
+    }
+
+    /// The names of the listed models.
+    pub(crate) fn names(&self) -> Vec<ModelName> {
+        self.table.load().keys().cloned().collect()
+    }
+
+    /// The listed versions of a model.
+    pub(crate) fn numbers(&self, name: &ModelName) -> Vec<ModelVersion> {
+        self.table.load().get(name).into_iter().flat_map(BTreeMap::keys).copied().collect()
     }
 
     pub(crate) fn pin_only(&self, name: &ModelName) -> Vec<ModelVersion> {
@@ -151,15 +267,7 @@ impl LoadedModels {
 
     /// Describes one version, or the default version if `version` is `None`.
     pub(crate) fn get(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<ModelInfo, Fault> {
-        let table = self.table.load();
-        let versions = table.get(name).ok_or_else(|| self.unknown(name, &table))?;
-        match version {
-            Some(version) => {
-                versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))
-            }
-            None => self.default_entry(name, versions).ok_or_else(|| no_default(name)),
-        }
-        .map(|entry| ModelInfo::clone(&entry.info))
+        self.entry(&self.table.load(), name, version).map(|entry| ModelInfo::clone(&entry.info))
     }
 
     /// Lists all versions by name and number. Includes rejected repository entries, so that they show in every listing.
@@ -185,7 +293,7 @@ impl LoadedModels {
     /// All versions, by name and number.
     pub(crate) fn versions(&self) -> Vec<ModelInfo> {
         let table = self.table.load();
-        table.values().flat_map(BTreeMap::values).map(|entry| ModelInfo::clone(&entry.info)).collect()
+        table.values().flat_map(BTreeMap::values).map(Entry::listed).collect()
     }
 
     /// Whether the list is full and this version is not on it.
@@ -266,7 +374,7 @@ impl LoadedModels {
         let engine = Some(Box::new(model.info.clone()));
         let info = ModelInfo { name, version, state, reason: None, inputs, outputs, slots, tasks, engine };
         let id = model.id.clone();
-        self.put(&id, &Entry { info: Arc::new(info), model: Some(model) }, retire);
+        self.put(&id, Entry::new(info, Some(model)), retire);
     }
 
     /// Takes versions off the list.
@@ -296,8 +404,8 @@ impl LoadedModels {
         let Some(entry) = table.get(&id.name).and_then(|versions| versions.get(&id.version)) else { return };
         let reason = note.map(|note| clipped(note, REASON_CHARS_MAX));
         if entry.info.reason != reason {
-            let info = Arc::new(ModelInfo { reason, ..ModelInfo::clone(&entry.info) });
-            self.put(id, &Entry { info, model: entry.model.clone() }, &[]);
+            let info = ModelInfo { reason, ..ModelInfo::clone(&entry.info) };
+            self.put(id, Entry::new(info, entry.model.clone()), &[]);
         }
     }
 
@@ -367,11 +475,7 @@ impl LoadedModels {
         accepts: impl FnOnce(&Entry) -> bool,
     ) -> Option<VersionId> {
         let table = self.table.load();
-        let versions = table.get(name)?;
-        let entry = match version {
-            Some(version) => versions.get(&version)?,
-            None => self.latest(name, versions)?,
-        };
+        let entry = self.entry(&table, name, version).ok().filter(|entry| !entry.is_withdrawn)?;
         accepts(entry).then(|| VersionId { name: entry.info.name.clone(), version: entry.info.version })
     }
 
@@ -417,7 +521,7 @@ impl LoadedModels {
         if before.is_some_and(|entry| entry.model.is_none() && *entry.info == info) {
             return None;
         }
-        self.put(id, &Entry { info: Arc::new(info), model: None }, &[])
+        self.put(id, Entry::new(info, None), &[])
     }
 
     /// Takes a version out of service after it has lost a session, unless it was reloaded meanwhile. A node with fewer
@@ -430,7 +534,9 @@ impl LoadedModels {
     }
 
     /// Inserts `entry`, removes the versions in `retire`, and returns the model that the entry replaces.
-    fn put(&self, id: &VersionId, entry: &Entry, retire: &[ModelVersion]) -> Option<Arc<Model>> {
+    fn put(&self, id: &VersionId, mut entry: Entry, retire: &[ModelVersion]) -> Option<Arc<Model>> {
+        let rule = self.is_withdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        entry.is_withdrawn = entry.is_among(&rule);
         let before = self.table.rcu(|table| {
             // Checked inside the update, so that nothing is added after a concurrent close.
             if self.is_closed() {
@@ -442,6 +548,7 @@ impl LoadedModels {
             versions.insert(id.version, entry.clone());
             table
         });
+        drop(rule);
         self.notify();
         before.get(&id.name).and_then(|versions| versions.get(&id.version)?.model.clone())
     }

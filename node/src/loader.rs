@@ -7,8 +7,10 @@ mod commands;
 mod listing;
 mod memory;
 mod open;
+mod open_files;
 mod pipelines;
 mod rollout;
+mod served;
 mod validation;
 
 use std::{
@@ -20,7 +22,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use crossbeam_channel::{Receiver, Sender, after, at, bounded, never, select};
+use crossbeam_channel::{Receiver, Sender, after, at, bounded, never, select, tick};
 use lineside_mesh::Responder;
 use lineside_node_repository as repository;
 use lineside_node_repository::{
@@ -44,10 +46,12 @@ use crate::{
     rollout::Rollouts,
     statistics::now_ms,
     thread_guard::ThreadGuard,
+    writers::Writers,
 };
 
 pub use commands::is_by_order;
 use listing::ON_DEMAND;
+pub(crate) use served::ServedVersions;
 pub use validation::Capabilities;
 
 /// Maximum number of queued commands. Each can take as long as a model load.
@@ -58,6 +62,9 @@ const STEPS_MAX: usize = 2 * VERSIONS_MAX + 2;
 
 /// The polling interval for rollouts without events.
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a node that loads on demand looks for idle versions.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The length of a hash in the log.
 const HASH_CHARS: usize = 12;
@@ -95,6 +102,9 @@ pub(crate) struct LoaderContext {
     pub(crate) pending_loads: Option<Arc<PendingLoads>>,
     /// The memory limit for on-demand loading, in bytes.
     pub(crate) memory_max: Option<u64>,
+    /// How long a version that was loaded on demand stays without a request, unless its settings say otherwise.
+    pub(crate) idle_timeout: Option<Duration>,
+    pub(crate) served: ServedVersions,
     /// What the cluster adds to the repository. `cluster_changes` signals an update.
     pub(crate) cluster: Arc<ArcSwap<ClusterModels>>,
     pub(crate) cluster_changes: Receiver<()>,
@@ -126,6 +136,11 @@ pub(crate) struct Loader {
     announced: BTreeSet<ModelName>,
     announced_at: Option<Instant>,
     pipelines: pipelines::Pipelines,
+    writers: Arc<Writers>,
+    /// The versions of the last scan that had no file open for writing.
+    complete: BTreeMap<VersionId, Stamps>,
+    /// Whether another node has the model of the current load, which then evicts no model in use.
+    is_load_optional: bool,
     /// Signals that a version has lost a session, so that pipelines stop using it.
     lost: (Sender<()>, Receiver<()>),
 }
@@ -144,6 +159,9 @@ impl Loader {
             announced: BTreeSet::new(),
             announced_at: None,
             pipelines: pipelines::Pipelines::default(),
+            writers: Arc::default(),
+            complete: BTreeMap::new(),
+            is_load_optional: false,
             lost: bounded(1),
         }
     }
@@ -151,7 +169,9 @@ impl Loader {
     /// Loads the repository, then executes commands and follows changes until the node is dropped.
     pub(crate) fn run(mut self) {
         // Before the first scan, so that nothing is missed in between.
-        let mut changes = Changes::of(&self.context.opener.repository, &self.context.control, Instant::now());
+        let writers = Arc::clone(&self.writers);
+        let mut changes =
+            Changes::of(&self.context.opener.repository, &self.context.control, writers, Instant::now());
         if let Err(panic) = guarded(|| self.load_all()) {
             error!(panic, "the first scan of the models ended early");
         }
@@ -162,7 +182,10 @@ impl Loader {
         let lost = self.lost.1.clone();
         let check_repeats =
             self.context.load_check.as_ref().map_or_else(never, |check| check.repeats().clone());
+        let idle_checks =
+            self.context.pending_loads.as_ref().map_or_else(never, |_| tick(IDLE_CHECK_INTERVAL));
         loop {
+            self.context.served.save(|name| self.last_scan.models.contains_key(name));
             let events = changes.events().clone();
             let due = changes.due().map_or_else(never, |due| at(due.into_std()));
             let is_any_running = self.context.rollouts.is_any_running();
@@ -190,6 +213,7 @@ impl Loader {
                 recv(rollout_changes) -> _ => guarded(|| self.follow_rollouts()),
                 recv(rollouts_due) -> _ => guarded(|| self.follow_rollouts()),
                 recv(due) -> _ => guarded(|| self.rescan(&mut changes)),
+                recv(idle_checks) -> _ => guarded(|| self.unload_idle()),
                 recv(lost) -> _ => Ok(()),
             };
             if let Err(panic) = done.and(guarded(|| self.follow_steps())) {
@@ -204,6 +228,7 @@ impl Loader {
             Err(reason) => return error!(reason, "no models"),
         };
         self.restore_rollouts(&mut scan);
+        self.context.loaded_models.set_applied(Arc::clone(&self.cluster));
         let requested = self.request_initial_loads(&scan);
         let names = scan.names();
         let mut places = VERSIONS_MAX;
@@ -222,6 +247,12 @@ impl Loader {
         }
         self.list_idle_versions(&scan);
         for name in &names {
+            // A member that was off hears of rollbacks while it starts, and must not load all the rest first.
+            if self.context.cluster_changes.try_recv().is_ok() {
+                self.last_scan = scan;
+                self.apply_cluster();
+                scan = self.last_scan.clone();
+            }
             // A model that a pipeline has loaded as its step is not loaded twice.
             let is_open =
                 self.known.get(name).is_some_and(|known| known.values().any(|known| known.requested));
@@ -275,14 +306,14 @@ impl Loader {
         self.cluster = self.context.cluster.load_full();
         scan.add_cluster(&self.cluster);
         for known in self.known.values_mut().flat_map(BTreeMap::values_mut) {
-            known.over_limit = false;
+            (known.over_limit, known.open_file) = (false, None);
         }
         self.find_pins(&scan);
         for name in scan.names() {
             let known = self.known.get(&name).into_iter().flat_map(BTreeMap::keys);
             scan.look_at(&name, known.copied());
-            scan.look_at(&name, self.chosen(&scan, &name));
         }
+        self.find_open_files(&mut scan);
         if self.context.loaded_models.refused() != scan.refused {
             for refused in &scan.refused {
                 warn!(path = %refused.path.display(), reason = refused.reason, "not loaded");
@@ -314,7 +345,7 @@ impl Loader {
             return changes.replaced(Instant::now());
         }
         if changes.record_scan(!scan.is_as(&self.last_scan), Instant::now()) {
-            let known = self.known.keys().cloned();
+            let known = self.context.loaded_models.names().into_iter().chain(self.known.keys().cloned());
             let mut names: BTreeSet<_> = scan.names().into_iter().chain(known).collect();
             names.retain(|name| changes.may_load(scan.of(name).values()));
             for name in &names {
@@ -329,20 +360,22 @@ impl Loader {
 
     /// Applies a change of the cluster's models. Local files that are still being copied wait for their own rescan.
     fn apply_cluster(&mut self) {
-        let before = Arc::clone(&self.cluster);
+        let before = self.context.loaded_models.applied();
         // The next rescan reports the error.
         let Ok(mut scan) = self.scan() else { return };
         // The directory was replaced or unmounted. The next rescan handles that.
         if self.last_scan.place != scan.place {
             return;
         }
-        for name in &self.cluster.differing(&before) {
+        let cluster = Arc::clone(&self.cluster);
+        for name in &cluster.differing(&before) {
             self.reconcile(&mut scan, name);
         }
         self.list_idle_versions(&scan);
         self.last_scan = scan;
         // The change may have taken away one side of a rollout.
         self.follow_rollouts();
+        self.context.loaded_models.set_applied(cluster);
     }
 
     fn report_unavailable(&mut self, reason: String, changes: &mut Changes) {
@@ -358,6 +391,8 @@ impl Loader {
     /// Executes plan steps until a model reaches its desired state. Returns the failed loads with their reasons.
     fn reconcile(&mut self, scan: &mut Scan, name: &ModelName) -> Vec<(ModelVersion, String)> {
         let mut failures = Vec::new();
+        self.request_kept(scan, name);
+        let awaited = self.request_baseline(scan, name);
         for _ in 0..STEPS_MAX {
             if self.context.loaded_models.is_closed() {
                 return failures;
@@ -384,6 +419,7 @@ impl Loader {
         }
         self.list(scan, name);
         self.list_files(scan, name);
+        self.record_served(name, awaited);
         failures
     }
 
@@ -427,7 +463,9 @@ impl Loader {
         };
         let known = self.known.get(name).unwrap_or(&NOTHING);
         let (step_pins, unbound) = (self.pipelines.pins(name), self.pipelines.unbound(name));
-        Planner { present, policy: scan.policy(name), known, step_pins, unbound, trigger }
+        let withdrawn =
+            self.cluster.withdrawn.iter().filter(|id| id.name == *name).map(|id| id.version).collect();
+        Planner { present, policy: scan.policy(name), known, step_pins, unbound, withdrawn, trigger }
     }
 
     fn chosen(&self, scan: &Scan, name: &ModelName) -> BTreeSet<ModelVersion> {
@@ -468,6 +506,10 @@ impl Loader {
         let is_full = room.is_err() && !is_refused;
         let files = room.and_then(|checked| Ok(Files { checked, ..scan.files(id)? }));
         let opened = files.and_then(|files| guarded(|| self.open(id, &files))?);
+        // A writer may have begun since the scan. Its close causes a rescan, which loads the complete files.
+        let is_changed = !(scan.is_replica(id) || stamps.are_current());
+        let open_file = is_changed.then(|| self.open_file(&stamps, &self.open_files())).flatten();
+        let opened = open_file.map_or(opened, |file| Err(open_files::reason(&file)));
         self.set_unbound(id, if opened.is_ok() || is_refused { &[] } else { &steps });
         let model = match opened {
             Ok(model) => model,
@@ -498,8 +540,8 @@ impl Loader {
         };
         self.loaded_ms.insert(id.clone(), now_ms());
         self.retired(&id.name, retire);
-        self.enforce_memory_limit(id);
-        Ok(())
+        self.context.loaded_models.count(|counts| counts.loads += 1);
+        self.enforce_memory_limit(id)
     }
 
     /// How many versions are loaded.

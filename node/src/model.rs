@@ -230,6 +230,18 @@ impl Model {
         self.scheduler.upgrade().map_or(0, |scheduler| scheduler.count_ahead(priority, deadline))
     }
 
+    /// Whether it has calls, or its settings keep it loaded.
+    pub(crate) fn is_needed(&self) -> bool {
+        let generates = self.generator.as_ref().is_some_and(|generator| !generator.is_idle());
+        generates || !self.queue.is_idle() || self.settings.keep_loaded == Some(true)
+    }
+
+    /// Returns its own version, and those of a pipeline's steps.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &VersionId> {
+        let steps = self.pipeline.iter().flat_map(|pipeline| &pipeline.stable.steps);
+        steps.map(|step| &step.model.id).chain([&self.id])
+    }
+
     /// Returns a handle to wait for the workers to exit after this version is dropped.
     pub(crate) fn ended(&self) -> ThreadsEnded {
         self.ended.clone()

@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Borrow,
+    collections::BTreeSet,
     fs, io,
     num::NonZeroUsize,
     path::PathBuf,
@@ -26,7 +27,7 @@ use lineside_node_runtime::{
     validation::ValidationConfig,
 };
 use lineside_wire::{
-    Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, SharedPipeline,
+    Fault, FaultCode, LoadCounts, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, SharedPipeline,
     versions::RolloutOutcome,
 };
 use tokio::{sync::watch, time::timeout};
@@ -35,8 +36,8 @@ use crate::{
     cancellation::Canceller,
     elastic::Cores,
     isolation::{Isolation, IsolationConfig},
-    loaded_models::LoadedModels,
-    loader::{COMMANDS_MAX, Command, Loader, LoaderContext},
+    loaded_models::{IsWithdrawn, LoadedModels},
+    loader::{COMMANDS_MAX, Command, Loader, LoaderContext, ServedVersions},
     opening::{LegacyModels, ModelOpener},
     pending_loads::PendingLoads,
     queue::Queue,
@@ -70,6 +71,9 @@ pub struct NodeConfig {
     /// The memory limit for all loaded models, in bytes. Above it, the least recently used are evicted. Applies only
     /// with `on_demand`.
     pub memory_max: Option<u64>,
+    /// How long a model stays loaded without a request, unless its settings say otherwise. Applies only with
+    /// `on_demand`.
+    pub idle_timeout: Option<Duration>,
     /// How models are validated in a child process before they are loaded; `None` skips that.
     pub trial: Option<ValidationConfig>,
     /// Validates potentially memory-hungry response schemas first; `None` compiles them directly in this process.
@@ -80,7 +84,7 @@ pub struct NodeConfig {
     pub cache: Option<PathBuf>,
     /// What the cluster adds to the repository at the start.
     pub cluster: ClusterModels,
-    /// The file that persists rollbacks across restarts; `None` disables it.
+    /// The file that persists rollbacks across restarts, with `served.json` beside it; `None` disables both.
     pub rollouts: Option<PathBuf>,
     /// The check that a version must pass to be loaded; `None` allows all.
     pub load_check: Option<LoadCheck>,
@@ -163,7 +167,7 @@ impl Node {
     ) -> Result<Self, NodeError> {
         let NodeConfig { models, sessions, queue_max, adaptive, library, .. } = config;
         let NodeConfig { control, on_demand, memory_max, trial, schema_trial, isolation, cache, .. } = config;
-        let NodeConfig { cluster, rollouts, load_check, legacy_models, .. } = config;
+        let NodeConfig { cluster, rollouts, load_check, legacy_models, idle_timeout, .. } = config;
         if let Err(error) = fs::read_dir(&models) {
             return Err(NodeError::Repository { path: models, error });
         }
@@ -171,6 +175,7 @@ impl Node {
         let (cluster_changed, cluster_changes) = bounded(1);
         let cluster = Arc::new(ArcSwap::from_pointee(cluster));
         let (rollout_changed, rollout_changes) = bounded(1);
+        let served = ServedVersions::open(rollouts.as_ref().map(|file| file.with_file_name("served.json")));
         let rollouts = Rollouts::open(rollouts, rollout_changed);
         let (alive, ended) = ThreadsEnded::pair();
         let loaded_models = Arc::new(LoadedModels::new());
@@ -218,6 +223,8 @@ impl Node {
             control,
             pending_loads: pending_loads.clone(),
             memory_max,
+            idle_timeout,
+            served,
             cluster: Arc::clone(&cluster),
             cluster_changes,
             rollouts: Arc::clone(&rollouts),
@@ -294,6 +301,20 @@ impl Node {
         self.service.node_state.rollouts.all_running()
     }
 
+    /// Keeps a canary from starting while it is tried on the known bad parts, or lets it start.
+    pub fn hold_canary(&self, id: &VersionId, is_held: bool) {
+        if let Some(running) = self.service.node_state.rollouts.running(&id.name).filter(|it| it.id == *id) {
+            running.update(|rollout| rollout.set_held(is_held));
+        }
+    }
+
+    /// Fails a running canary.
+    pub fn fail_canary(&self, id: &VersionId, reason: String) {
+        if let Some(running) = self.service.node_state.rollouts.running(&id.name).filter(|it| it.id == *id) {
+            running.stopped(reason);
+        }
+    }
+
     /// Applies the other nodes' current rollout reports. For each model, `lacking` names the nodes that have yet to
     /// load its version in [`Self::rollouts`].
     pub fn rollouts_elsewhere(&self, reports: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
@@ -320,6 +341,32 @@ impl Node {
             station_pins: now.station_pins.clone(),
             ..cluster.clone()
         });
+    }
+
+    /// Returns whether the loader has applied the last [`Self::set_cluster_models`]. [`Self::changed`] signals that.
+    #[must_use]
+    pub fn has_applied_cluster_models(&self) -> bool {
+        let node_state = &self.service.node_state;
+        *node_state.loaded_models.applied() == **node_state.cluster.load()
+    }
+
+    /// Keeps the versions that `is_withdrawn` accepts from responding, at once and whether or not they are loaded.
+    pub fn set_withdrawn(&self, is_withdrawn: impl Fn(&VersionId) -> bool + Send + 'static) {
+        let (node_state, is_withdrawn): (_, IsWithdrawn) = (&self.service.node_state, Box::new(is_withdrawn));
+        node_state.rollouts.set_withdrawn(&is_withdrawn);
+        node_state.loaded_models.set_withdrawn(is_withdrawn);
+    }
+
+    /// Returns the versions that could respond now, by themselves or as a step of a pipeline.
+    #[must_use]
+    pub fn responding(&self) -> BTreeSet<VersionId> {
+        self.service.node_state.loaded_models.responding()
+    }
+
+    /// Returns how many versions were loaded and evicted.
+    #[must_use]
+    pub fn load_counts(&self) -> LoadCounts {
+        self.service.node_state.loaded_models.counts()
     }
 
     /// Keeps the pinned versions loaded beside the newest, if this node has them.

@@ -38,13 +38,12 @@ impl<C> ParkedCalls<C> {
         Ok(is_new)
     }
 
-    /// Returns whether any call waits for a version that is about to load. If none does, forgets the load request.
-    pub(crate) fn is_awaited(&mut self, id: &VersionId) -> bool {
-        let awaited = self.waiting.get(id).is_some_and(|calls| !calls.is_empty());
-        if !awaited {
+    /// Returns the calls that wait for a version that is about to load. If none does, forgets the load request.
+    pub(crate) fn awaiting(&mut self, id: &VersionId) -> Option<impl Iterator<Item = &C>> {
+        if self.waiting.get(id)?.is_empty() {
             self.waiting.remove(id);
         }
-        awaited
+        Some(self.waiting.get(id)?.iter().map(|(_, call)| call))
     }
 
     /// Removes the calls for a version, in arrival order.
@@ -170,9 +169,9 @@ mod tests {
             assert_eq!(parked.park(&weld, late, 'a'), Ok(first));
             assert_eq!(parked.take_unwanted(Instant::now(), |_| true), ['a']);
         }
-        assert!(!parked.is_awaited(&weld), "the order is not carried out for nobody");
+        assert!(parked.awaiting(&weld).is_none(), "the order is not carried out for nobody");
         assert_eq!(parked.park(&weld, late, 'b'), Ok(true), "and the next caller orders anew");
-        assert!(parked.is_awaited(&weld));
+        assert!(parked.awaiting(&weld).is_some());
         assert_eq!(parked.park(&weld, late, 'c'), Ok(false));
         assert_eq!(parked.take(&weld), ['b', 'c']);
     }

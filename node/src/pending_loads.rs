@@ -15,7 +15,7 @@ use crossbeam_channel::Sender;
 use lineside_mesh::Incoming;
 use lineside_node_repository::VersionId;
 use lineside_wire::{Executed, Fault, FaultCode, timing};
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     loader::Command,
@@ -36,8 +36,39 @@ pub(crate) struct PendingLoads {
 }
 
 struct State {
-    parked: ParkedCalls<Incoming>,
+    parked: ParkedCalls<Parked>,
     closed: bool,
+}
+
+/// A call that waits for a load.
+enum Parked {
+    /// The loader dispatches it.
+    Call(Box<Incoming>),
+    /// Its own task serves it, and is only told how the load has ended.
+    Task { is_load_optional: bool, outcome: oneshot::Sender<Result<(), Fault>> },
+}
+
+impl Parked {
+    fn is_load_optional(&self) -> bool {
+        match self {
+            Self::Call(call) => call.context.is_load_optional || call.method == timing::MODELS_PROBE,
+            Self::Task { is_load_optional, .. } => *is_load_optional,
+        }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        match self {
+            Self::Call(call) => call.reply.cancelled().is_set(),
+            Self::Task { outcome, .. } => outcome.is_closed(),
+        }
+    }
+
+    fn fail(self, fault: &Fault) {
+        match self {
+            Self::Call(call) => call.reply.fail(fault, None),
+            Self::Task { outcome, .. } => drop(outcome.send(Err(fault.clone()))),
+        }
+    }
 }
 
 impl PendingLoads {
@@ -68,7 +99,22 @@ impl PendingLoads {
 
     /// Parks a call until version `id` is loaded, or rejects it if a limit is reached.
     pub(crate) fn park(&self, call: Incoming, id: &VersionId, commands: &Sender<Command>) {
-        let deadline = call.deadline.unwrap_or(call.arrived + CALL_TIME_MAX);
+        self.insert(deadline(&call), Parked::Call(Box::new(call)), id, commands);
+    }
+
+    /// Like [`Self::park`], for a call that its own task serves. The result tells how the load has ended.
+    pub(crate) fn request(
+        &self,
+        call: &Incoming,
+        id: &VersionId,
+        commands: &Sender<Command>,
+    ) -> oneshot::Receiver<Result<(), Fault>> {
+        let ((outcome, receiver), is_load_optional) = (oneshot::channel(), call.context.is_load_optional);
+        self.insert(deadline(call), Parked::Task { is_load_optional, outcome }, id, commands);
+        receiver
+    }
+
+    fn insert(&self, deadline: Instant, call: Parked, id: &VersionId, commands: &Sender<Command>) {
         let mut state = self.lock();
         let refused = match state.parked.park(id, deadline, call) {
             Ok(true) => {
@@ -83,12 +129,12 @@ impl PendingLoads {
         self.changed.notify_all();
         let text = "too many calls wait for models to be loaded on this node";
         let full = Fault::new(FaultCode::Busy, text).retry_after_ms(FULL_RETRY_MS);
-        refused.into_iter().for_each(|call| call.reply.fail(&full, None));
+        refused.into_iter().for_each(|call| call.fail(&full));
     }
 
-    /// Returns whether any call waits for a version that is about to load.
-    pub(crate) fn waits_for(&self, id: &VersionId) -> bool {
-        self.lock().parked.is_awaited(id)
+    /// Returns whether another node could serve all calls that wait for a version, or `None` if none waits.
+    pub(crate) fn is_load_optional(&self, id: &VersionId) -> Option<bool> {
+        Some(self.lock().parked.awaiting(id)?.all(Parked::is_load_optional))
     }
 
     /// A version of this model that calls wait for.
@@ -97,17 +143,28 @@ impl PendingLoads {
     }
 
     /// Dispatches or fails the calls that wait for `id`, after its load has finished.
-    pub(crate) fn done(&self, id: &VersionId, outcome: Result<(), &Fault>) {
+    pub(crate) fn done(&self, id: &VersionId, outcome: Result<(), &Fault>, was_optional: bool) {
         let calls = self.lock().parked.take(id);
         let node_state = self.node_state.get().and_then(Weak::upgrade);
         for call in calls {
-            match (outcome, &node_state) {
-                _ if call.reply.cancelled().is_set() => fail_abandoned(call),
-                (Ok(()), Some(node_state)) if call.method == timing::MODELS_PROBE => node_state.probe(call),
-                (Ok(()), Some(node_state)) => node_state.infer(call),
-                (Err(fault), Some(node_state)) => node_state.infer_with_fallback(call, id, fault),
-                (Err(fault), None) => call.reply.fail(fault, None),
-                (Ok(()), None) => call.reply.fail(&draining(), None),
+            // A call that came during an optional load gets a load of its own.
+            let outcome = if was_optional && !call.is_load_optional() { Ok(()) } else { outcome };
+            match (call, outcome, &node_state) {
+                (call, ..) if call.is_cancelled() => fail_abandoned(call),
+                (call, outcome, None) => call.fail(outcome.err().unwrap_or(&draining())),
+                (Parked::Task { outcome: sender, .. }, ..) => {
+                    drop(sender.send(outcome.map_err(Fault::clone)));
+                }
+                (Parked::Call(call), Ok(()), Some(node_state)) if call.method == timing::MODELS_PROBE => {
+                    node_state.probe(*call);
+                }
+                (Parked::Call(call), Ok(()), Some(node_state)) => {
+                    let load_time = call.arrived.elapsed();
+                    node_state.infer(*call, load_time);
+                }
+                (Parked::Call(call), Err(fault), Some(node_state)) => {
+                    node_state.infer_with_fallback(*call, id, fault);
+                }
             }
         }
     }
@@ -128,7 +185,7 @@ impl PendingLoads {
     /// Rejects all parked calls because the node is draining, so that they go to another node.
     pub(crate) fn clear(&self) {
         let calls = self.lock().parked.take_unwanted(Instant::now(), |_| true);
-        calls.into_iter().for_each(|call| call.reply.fail(&draining(), None));
+        calls.into_iter().for_each(|call| call.fail(&draining()));
     }
 
     pub(crate) fn close(&self) {
@@ -141,7 +198,7 @@ impl PendingLoads {
         let mut state = self.lock();
         while !state.closed {
             let now = Instant::now();
-            let unwanted = state.parked.take_unwanted(now, |call| call.reply.cancelled().is_set());
+            let unwanted = state.parked.take_unwanted(now, Parked::is_cancelled);
             if !unwanted.is_empty() {
                 drop(state);
                 unwanted.into_iter().for_each(fail_abandoned);
@@ -163,8 +220,12 @@ impl PendingLoads {
     }
 }
 
-fn fail_abandoned(call: Incoming) {
-    let fault = if call.reply.cancelled().is_set() {
+fn deadline(call: &Incoming) -> Instant {
+    call.deadline.unwrap_or(call.arrived + CALL_TIME_MAX)
+}
+
+fn fail_abandoned(call: Parked) {
+    let fault = if call.is_cancelled() {
         Fault::new(FaultCode::Cancelled, "the caller cancelled the call while the model was being loaded")
     } else {
         Fault::new(
@@ -172,5 +233,5 @@ fn fail_abandoned(call: Incoming) {
             "the request timed out while the model was being loaded; nothing was run",
         )
     };
-    call.reply.fail(&Fault { executed: Executed::No, ..fault }, None);
+    call.fail(&Fault { executed: Executed::No, ..fault });
 }

@@ -8,6 +8,7 @@ mod plan;
 
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -21,6 +22,7 @@ use notify::{
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use crate::writers::Writers;
 pub(crate) use plan::{KnownVersion, LoadTrigger, Planner, Step};
 
 /// Maximum debounce time before a rescan is forced: a log file in the repository must not block loads for ever.
@@ -65,12 +67,19 @@ pub(crate) struct Changes {
     schedule: ScanSchedule,
     events: Receiver<()>,
     watcher: Option<RecommendedWatcher>,
+    writers: Arc<Writers>,
+    /// Under explicit control, a watcher that only feeds `writers`.
+    _observer: Option<RecommendedWatcher>,
 }
 
 impl Changes {
     /// Starts monitoring the directory, except under [`ModelControl::Explicit`].
-    pub(crate) fn of(repository: &Path, control: &ModelControl, now: Instant) -> Self {
+    pub(crate) fn of(repository: &Path, control: &ModelControl, writers: Arc<Writers>, now: Instant) -> Self {
+        let is_explicit = matches!(control, ModelControl::Explicit { .. });
+        let observer = is_explicit.then(|| watcher(repository, bounded(1).0, Arc::clone(&writers)).ok());
         let mut changes = Self {
+            writers,
+            _observer: observer.flatten(),
             repository: repository.to_owned(),
             schedule: ScanSchedule::new(control, now),
             events: never(),
@@ -86,7 +95,8 @@ impl Changes {
     pub(crate) fn watch(&mut self, now: Instant) {
         // Events coalesce: a rescan covers everything.
         let (sender, events) = bounded(1);
-        match watcher(&self.repository, sender) {
+        self.writers.clear();
+        match watcher(&self.repository, sender, Arc::clone(&self.writers)) {
             Ok(watcher) => (self.watcher, self.events) = (Some(watcher), events),
             Err(error) => {
                 let remedy = match error.kind {
@@ -151,12 +161,17 @@ impl Changes {
     }
 }
 
-fn watcher(repository: &Path, sender: Sender<()>) -> notify::Result<RecommendedWatcher> {
+fn watcher(
+    repository: &Path,
+    sender: Sender<()>,
+    writers: Arc<Writers>,
+) -> notify::Result<RecommendedWatcher> {
     let handler = move |event: notify::Result<Event>| match event {
         // Reads change nothing, and the loader itself causes them.
         Ok(Event { kind: EventKind::Access(kind), .. }) if kind != AccessKind::Close(AccessMode::Write) => {}
         Ok(event) => {
             debug!(?event, "the repository changed");
+            writers.record(&event);
             // If the channel is full, an event is already pending.
             let _full = sender.try_send(());
         }
@@ -293,7 +308,12 @@ mod tests {
 
     #[test]
     fn without_notices_and_clock_nobody_looks() {
-        let changes = Changes::of(Path::new("."), &ModelControl::Explicit { load: None }, Instant::now());
+        let changes = Changes::of(
+            Path::new("."),
+            &ModelControl::Explicit { load: None },
+            Arc::default(),
+            Instant::now(),
+        );
         assert_eq!(changes.due(), None);
         assert!(changes.watcher.is_none() && changes.events().is_empty());
     }
@@ -304,7 +324,7 @@ mod tests {
         std::fs::create_dir_all(home.path().join("weld/1")).unwrap();
         std::fs::write(home.path().join("weld/1/model.onnx"), "x").unwrap();
         let control = ModelControl::Watch { settle: s(1) };
-        let changes = Changes::of(home.path(), &control, Instant::now());
+        let changes = Changes::of(home.path(), &control, Arc::default(), Instant::now());
         assert!(changes.watcher.is_some());
         std::fs::read(home.path().join("weld/1/model.onnx")).unwrap();
         assert!(changes.events().recv_timeout(Duration::from_millis(200)).is_err());

@@ -54,7 +54,33 @@ impl From<Responder> for Reply {
     }
 }
 
+/// Adds to a response's report how long its call has waited for the model to be loaded.
+#[derive(Debug)]
+struct AfterLoad(Reply, Duration);
+
+impl ReplySink for AfterLoad {
+    fn cancelled(&self) -> Cancelled {
+        self.0.cancelled()
+    }
+
+    fn set_saved(&mut self, _: SavedTime) {}
+
+    fn answer(self: Box<Self>, result: InferResult, report: RunReport, payload: PayloadBuilder) {
+        let model_load_us = u32::try_from(self.1.as_micros().min(report.queue_us.into())).unwrap_or(u32::MAX);
+        self.0.answer(result, RunReport { model_load_us, ..report }, payload);
+    }
+
+    fn fail(self: Box<Self>, fault: &Fault, report: Option<&RunReport>) {
+        self.0.fail(fault, report);
+    }
+}
+
 impl Reply {
+    /// Reports this time as that of the model's load.
+    pub(crate) fn after_load(self, time: Duration) -> Self {
+        if time.is_zero() { self } else { Self::Internal(Box::new(AfterLoad(self, time))) }
+    }
+
     /// The flag that is set when the caller disconnects or cancels.
     pub(crate) fn cancelled(&self) -> Cancelled {
         match self {

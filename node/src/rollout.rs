@@ -26,7 +26,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
 use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_node_repository::{
-    VersionId,
+    VersionId, WITHDRAWN,
     settings::{NokDifference, RolloutSteps},
 };
 use lineside_wire::{
@@ -95,8 +95,8 @@ pub(crate) struct NewRollout<'a> {
     pub(crate) id: &'a VersionId,
     pub(crate) from: ModelVersion,
     pub(crate) steps: &'a RolloutSteps,
-    /// The limit on the NOK share difference, and the verdict labels of the old and the new version.
-    pub(crate) nok: Option<(NokDifference, [VerdictLabels; 2])>,
+    /// Any limit on the NOK share difference, and the verdict labels of the old and the new version.
+    pub(crate) nok: Option<(Option<NokDifference>, [VerdictLabels; 2])>,
     pub(crate) files: String,
     pub(crate) content: String,
     pub(crate) plain_content: String,
@@ -108,7 +108,7 @@ pub(crate) struct RunningRollout {
     pub(crate) id: VersionId,
     pub(crate) from: ModelVersion,
     rollout: Mutex<Rollout>,
-    /// The verdict labels of the old and the new version; `None` if verdicts are not compared.
+    /// The verdict labels of the old and the new version; `None` if the model gives no verdict.
     labels: Option<[VerdictLabels; 2]>,
     pub(crate) decision: OnceLock<Decision>,
     changed: Sender<()>,
@@ -292,6 +292,32 @@ impl Rollouts {
         Some(canary)
     }
 
+    /// Fails a canary that a newer version superseded before it was loaded. Returns `false` if it has a record, or
+    /// another node's decision.
+    pub(crate) fn supersede_unstarted(&self, id: &VersionId, from: ModelVersion, files: String) -> bool {
+        let mut known = self.lock();
+        let is_promoted = |report: &RolloutWord| {
+            (&report.name, report.version, report.info.state) == (&id.name, id.version, RolloutState::Proved)
+        };
+        if known.of(id).is_some() || known.outcomes.iter().any(is_promoted) {
+            return false;
+        }
+        // Only a load tells its content. With a timestamp of 0, any other node's decision takes precedence.
+        let (state, reason) = (RolloutState::Back, Some(SUPERSEDED.to_owned()));
+        let info = RolloutInfo { state, from, content: String::new(), at_ms: 0, reason };
+        let VersionId { name, version } = id.clone();
+        known.put(KnownRollout { name, version, files, plain_content: String::new(), info });
+        self.save(&known);
+        true
+    }
+
+    /// Keeps the calls from the canaries that are withdrawn, until the loader has ended them.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: &impl Fn(&VersionId) -> bool) {
+        for running in self.running.load().values() {
+            running.lock().is_withdrawn = is_withdrawn(&running.id);
+        }
+    }
+
     /// Returns the decisions that this node has made or adopted.
     pub(crate) fn outcomes(&self) -> Vec<RolloutOutcome> {
         let decided =
@@ -323,7 +349,7 @@ impl Rollouts {
         let running = Arc::new(RunningRollout {
             id: id.clone(),
             from,
-            rollout: Mutex::new(Rollout::new(steps, lacking, Instant::now()).with_nok_limit(limit)),
+            rollout: Mutex::new(Rollout::new(steps, lacking, Instant::now()).with_verdicts(limit)),
             labels,
             decision: OnceLock::new(),
             changed: self.changed.clone(),
@@ -435,7 +461,8 @@ impl Rollouts {
         let id = VersionId { name: report.name.clone(), version: report.version };
         let mut known = self.lock();
         let is_later = |own: &&mut KnownRollout| {
-            own.info.content == report.info.content && own.info.rank() < report.info.rank()
+            (own.info.content == report.info.content || own.info.content.is_empty())
+                && own.info.rank() < report.info.rank()
         };
         let Some(own) = known.of(&id).filter(is_later) else { return };
         info!(model = %id.name, version = %id.version, by = report.member, state = report.info.state.as_str(), "follows");
@@ -466,6 +493,9 @@ impl Rollouts {
     pub(crate) fn describe(&self, listed: &mut ModelInfo) {
         let id = VersionId { name: listed.name.clone(), version: listed.version };
         if let Some(known) = self.lock().of(&id).filter(|known| !known.is_untried()) {
+            if known.info.state == RolloutState::Back && listed.reason.as_deref() == Some(WITHDRAWN) {
+                listed.reason = Some(rollback_reason(&id, &known.info));
+            }
             let engine = listed.engine.get_or_insert_default();
             engine.rollout = Some(known.info.clone());
             // Gossip's frozen hash covers the finding but not the rollout, and a promotion may change nothing else.

@@ -162,19 +162,17 @@ impl NodeService {
     #[must_use]
     pub fn versions_in_use(&self, name: &ModelName, version: Option<ModelVersion>) -> Vec<VersionId> {
         let models = self.candidates(name, version).unwrap_or_default();
-        let steps =
-            models.iter().flat_map(|model| &model.pipeline).flat_map(|pipeline| &pipeline.stable.steps);
-        steps.map(|step| &step.model).chain(&models).map(|model| model.id.clone()).collect()
+        models.iter().flat_map(|model| model.versions()).cloned().collect()
     }
 
     /// The versions that may get a call.
     fn candidates(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<Vec<Arc<Model>>, Fault> {
         let (models, rollout) = (&self.node_state.loaded_models, self.node_state.rollouts.running(name));
-        let stable = models.find(name, version)?;
+        let stable = models.for_call(name, version)?;
         // A call that names its version never goes to the canary.
         let canary = rollout
             .filter(|_| version.is_none())
-            .and_then(|rollout| models.find(name, Some(rollout.id.version)).ok());
+            .and_then(|rollout| models.for_call(name, Some(rollout.id.version)).ok());
         let canary = canary.filter(|canary| canary.id != stable.id);
         Ok([stable].into_iter().chain(canary).collect())
     }
@@ -194,7 +192,7 @@ impl Service for NodeService {
     fn serve(&self, call: Incoming) -> Served {
         let node_state = &self.node_state;
         match call.method.as_str() {
-            method::INFER => node_state.infer(call),
+            method::INFER => node_state.infer(call, Duration::ZERO),
             method::GENERATE_TEXT => return node_state.generate(call),
             method::TOKENIZE => return node_state.tokenize(call),
             timing::MODELS_PROBE => node_state.probe(call),
@@ -261,7 +259,8 @@ impl NodeState {
         info
     }
 
-    pub(crate) fn infer(&self, mut call: Incoming) {
+    /// Serves an inference. `load_time` is how long it has waited for its model to be loaded.
+    pub(crate) fn infer(&self, mut call: Incoming, load_time: Duration) {
         // Any client can set the line priority marker, even through a gateway of an earlier release.
         if call.context.is_line() && !(call.peer.role.is_member() && LineParams::is_in(&call.params)) {
             call.context.affinity = None;
@@ -280,6 +279,7 @@ impl NodeState {
             Ok(model) => {
                 let mut call = ModelCall::from(call);
                 call.caller = call.caller.on_behalf_of(client);
+                call.reply = call.reply.after_load(load_time);
                 self.infer_by_rollout(&model, params, call);
             }
             Err(fault) => self.park_or_reject(call, &params, &fault),
@@ -289,7 +289,7 @@ impl NodeState {
     /// Handles a call whose on-demand load failed: dispatches it to a fallback version, or rejects it.
     pub(crate) fn infer_with_fallback(&self, call: Incoming, failed: &VersionId, fault: &Fault) {
         let named = |params: InferParams| params.version.is_some();
-        let other = || match self.loaded_models.find(&failed.name, None) {
+        let other = || match self.loaded_models.for_call(&failed.name, None) {
             Ok(_) => true,
             // Loading the same version again would fail again.
             Err(_) => self
@@ -297,16 +297,16 @@ impl NodeState {
                 .on_demand_or_serving(&failed.name, None)
                 .is_some_and(|other| other != *failed),
         };
-        if decode_part(&call.params).map_or(true, named) || !other() {
+        if call.context.is_load_optional || decode_part(&call.params).map_or(true, named) || !other() {
             self.reject(call.reply, fault);
         } else {
-            self.infer(call);
+            self.infer(call, Duration::ZERO);
         }
     }
 
     /// Returns the model for a tensor inference.
     pub(crate) fn find(&self, params: &InferParams) -> Result<Arc<Model>, Fault> {
-        let model = self.loaded_models.find(&params.model, params.version)?;
+        let model = self.loaded_models.for_call(&params.model, params.version)?;
         if model.generator.is_some() {
             let text = format!(
                 "{} is a language model and takes no tensors: send it a prompt (docs/guides/language-models.md)",
@@ -330,6 +330,32 @@ impl NodeState {
             Some((pending_loads, id)) => pending_loads.park(call, &id, &self.commands),
             None => self.reject(call.reply, fault),
         }
+    }
+
+    /// Has `serve` handle a call once its model is loaded, if that loads on demand and is not. Otherwise rejects it.
+    fn serve_after_load(
+        self: &Arc<Self>,
+        call: Incoming,
+        (name, version): (&ModelName, Option<ModelVersion>),
+        fault: &Fault,
+        serve: fn(&Arc<Self>, Incoming) -> Served,
+    ) -> Served {
+        let id = self.loaded_models.on_demand_or_serving(name, version);
+        let Some((pending_loads, id)) = self.pending_loads.as_ref().zip(id) else {
+            self.reject(call.reply, fault);
+            return Served::Done;
+        };
+        let (loaded, node_state) = (pending_loads.request(&call, &id, &self.commands), Arc::downgrade(self));
+        Served::Later(Box::pin(async move {
+            let loaded = loaded.await.unwrap_or_else(|_| Err(draining()));
+            let served = match loaded.and_then(|()| node_state.upgrade().ok_or_else(draining)) {
+                Ok(node_state) => serve(&node_state, call),
+                Err(fault) => return call.reply.fail(&fault, None),
+            };
+            if let Served::Later(rest) = served {
+                rest.await;
+            }
+        }))
     }
 
     /// Validates a call and responds from the cache, or admits it and queues it for the model's sessions.
@@ -453,7 +479,15 @@ impl NodeState {
 
     /// The report of a call for which nothing was run, or that failed.
     pub(crate) fn report(&self) -> RunReport {
-        RunReport { node: self.node, load: self.load(), queue_us: 0, run_us: 0, attempts: 1, batch: 1 }
+        RunReport {
+            node: self.node,
+            load: self.load(),
+            queue_us: 0,
+            model_load_us: 0,
+            run_us: 0,
+            attempts: 1,
+            batch: 1,
+        }
     }
 
     pub(crate) fn is_draining(&self) -> bool {

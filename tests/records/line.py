@@ -12,12 +12,12 @@ SURFACES = ROOT / "models/samples/surface-defects"
 TRAYS = ROOT / "models/samples/tray-inspection"
 CLASSIFIER = ROOT / "models/repository/surface-defects/1/model.onnx"
 CLASSES = ["ok", "scratch", "dent", "stain", "crack"]
-COPIES = ["listed", "sheet", "sorted", "compared", "replaced"]
+COPIES = ["listed", "sheet", "sorted", "compared", "replaced", "guarded", "confirmed", "canary", "honest"]
 
 
 class Line(Member):
     def __init__(self, home, name="press", ok_image_share=1.0):
-        models = copy_models(home / f"{name}-models", ["surface-defects", "part-finder", "tray-inspection"])
+        self.models = models = copy_models(home / f"{name}-models", ["surface-defects", "part-finder", "tray-inspection"])
         for copy in COPIES:
             shutil.copytree(models / "surface-defects", models / copy)
         # A detector for which every box is a defect, and whose classes YAML would read as a boolean.

@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_mesh::{LinkReport, LinkStatistics, PathKind};
-use lineside_wire::{Empty, MemberRow, MembersResult, ModelState, wall_clock};
+use lineside_wire::{Empty, MemberRow, MembersResult, wall_clock};
 use serde::Serialize;
 
 use super::connect::{ConnectArgs, label, members};
@@ -58,7 +58,9 @@ impl MembersArgs {
         }
         let Self { connect, watch, format: FormatArgs { output }, .. } = self;
         connect.run(async move |client| {
-            output::note_if_unoptimised();
+            if output == Format::Table {
+                output::note_if_unoptimised();
+            }
             if watch {
                 watch_list(client, output).await
             } else {
@@ -133,10 +135,13 @@ fn now() -> u64 {
 fn table(Listing { list, links }: &Listing, now: u64) -> Table {
     let head = [
         "NODE", "ADDR", "STATE", "ROLE", "MODELS", "INFLIGHT", "P95", "ERR%", "CERT", "TRUST", "CLOCK",
-        "SEEN", "VERSION", "LINK", "PATH",
+        "SEEN", "VERSION", "LINK", "PATH", "LABELS",
     ];
     let newest = newest_trust(&list.members);
     let mut table = Table::new(head).right([5, 6, 7]);
+    if list.members.iter().all(|row| labels(row).is_empty()) {
+        table = table.hide(head.len() - 1);
+    }
     for row in &list.members {
         let member = row.member.as_ref();
         table.row([
@@ -155,9 +160,15 @@ fn table(Listing { list, links }: &Listing, now: u64) -> Table {
             member.map(|member| member.software.clone()).unwrap_or_default(),
             links.to(row.node).and_then(LinkStatistics::rate_text).unwrap_or_default(),
             links.to(row.node).and_then(|link| path(&list.members, row, link)).unwrap_or_default(),
+            labels(row),
         ]);
     }
     table
+}
+
+fn labels(row: &MemberRow) -> String {
+    let labels = row.member.iter().flat_map(|member| &member.labels);
+    Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(",")
 }
 
 /// Returns the network path from the listing member to `row`, if that member is present.
@@ -213,7 +224,7 @@ fn role(row: &MemberRow) -> String {
 /// Returns the number of ready models, and the total if it differs. Empty for a member without models.
 fn models(row: &MemberRow) -> String {
     let models = row.member.as_ref().map_or(&[][..], |member| &member.models);
-    let ready = models.iter().filter(|model| model.state == ModelState::Ready).count();
+    let ready = models.iter().filter(|model| model.takes_requests()).count();
     match models.len() {
         0 => String::new(),
         all if all == ready => all.to_string(),
@@ -234,6 +245,7 @@ fn in_flight(row: &MemberRow) -> u32 {
 mod tests {
     use super::*;
     use crate::commands::{connect::tests as rows, models::tests::model};
+    use lineside_wire::ModelState;
 
     #[test]
     fn the_list_has_one_line_per_member_including_those_that_are_down() {

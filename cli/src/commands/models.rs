@@ -79,6 +79,9 @@ enum Action {
     /// Replay records for a member's review or heat map
     #[command(hide = true)]
     Replay(Box<child::ChildArgs>),
+    /// Replay the known bad parts for a member
+    #[command(hide = true)]
+    ReplayKnownBad(Box<child::ChildArgs>),
     /// Teach for a member's web UI
     #[command(hide = true)]
     TeachRequest(Box<child::ChildArgs>),
@@ -116,6 +119,7 @@ impl ModelsArgs {
                     None => failure,
                 })
             }
+            Some(Action::ReplayKnownBad(args)) => args.run(compare::known_bad::for_member),
             Some(Action::Replay(args)) => args.run(compare::replay::for_member),
             Some(Action::TeachRequest(args)) => args.run(teach::for_member),
             Some(Action::Load(args)) => change::change(method::MODELS_LOAD, args),

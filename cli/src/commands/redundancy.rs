@@ -73,7 +73,12 @@ fn losses_of_absent(config: &Config, rows: &[MemberRow], row: &MemberRow) -> Mac
     let mut last = MemberRow { state: Standing::Alive.as_str().to_owned(), ..row.clone() };
     if let Some(member) = &mut last.member {
         member.draining = false;
-        member.models.iter_mut().for_each(|model| model.state = ModelState::Ready);
+        // One that waits for its first request stays so.
+        member
+            .models
+            .iter_mut()
+            .filter(|model| !model.takes_requests())
+            .for_each(|model| model.state = ModelState::Ready);
     }
     // A replacement with the same name has taken over its stations.
     let is_replaced = rows

@@ -249,7 +249,7 @@ impl Request {
             let after = us.map(|us| format!(" after {}", time_us(us))).unwrap_or_default();
             lines.push(("attempt", format!("{name}: {outcome}{after}")));
         }
-        for step in ["upload", "link", "transfer", "queue", "run"] {
+        for step in ["upload", "link", "transfer", "load", "queue", "run"] {
             let us = self.others.get(&format!("{step}_us")).and_then(serde_json::Value::as_u64);
             lines.extend(us.filter(|us| *us > 0).map(|us| (step, time_us(us))));
         }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     connect::{ConnectArgs, call_failed, label, members},
-    models::versions::{LOAD_TIMEOUT, describe_serving, listed, wait},
+    models::versions::{LOAD_TIMEOUT, confirm_withdrawal, describe_serving, listed, wait, warn_unreachable},
     stations,
 };
 use crate::{
@@ -134,12 +134,8 @@ async fn decide(
     let is_canary =
         |own: &ModelInfo| own.name == *name && own.version == version && own.rollout_state().is_some();
     let holders = rows.into_iter().filter(|row| row.member.iter().flat_map(|it| &it.models).any(is_canary));
-    call_nodes(client, &Vec::from_iter(holders), &request).await?;
-    let withdrawn = [version].into();
-    let change = match order {
-        RolloutOrder::Promote => PairChange::Promoted(name, version),
-        RolloutOrder::Abort => PairChange::Withdrawn(name, &withdrawn),
-    };
+    let holders = Vec::from_iter(holders);
+    call_nodes(client, &holders, &request).await?;
     let is_done = |rows: &[MemberRow]| match order {
         RolloutOrder::Promote => matches!(stage(rows, name, version), Stage::Serving | Stage::Retired),
         RolloutOrder::Abort => !listed(rows, name).any(|(_, own)| is_canary(own) && own.takes_requests()),
@@ -154,16 +150,19 @@ async fn decide(
             format!("`lineside models {name}` says why"),
         ));
     }
-    for row in rows.iter().filter(|row| matches!(row.state.parse(), Ok(Standing::Suspect | Standing::Down))) {
-        let mut models = row.member.iter().flat_map(|member| &member.models);
-        if models.any(|own| is_canary(own) && own.rollout_state() == Some(RolloutState::Running)) {
-            output::note(format_args!(
-                "warning: {} does not respond, and may run the canary until it hears of this: see `lineside status`",
-                label(&rows, row)
-            ));
+    // Only a node that shares its models writes a canary's outcome into the desired state.
+    let is_recorded =
+        holders.iter().any(|row| row.member.as_ref().is_some_and(|member| member.shared.is_some()));
+    match order {
+        RolloutOrder::Promote => stations::confirm(client, PairChange::Promoted(name, version), None).await?,
+        RolloutOrder::Abort if is_recorded => {
+            confirm_withdrawal(client, &rows, name, &[version].into()).await?;
+        }
+        RolloutOrder::Abort => {
+            warn_unreachable(&rows, name, &[version].into());
+            stations::confirm(client, PairChange::Withdrawn(name, &[version].into()), None).await?;
         }
     }
-    stations::confirm(client, change, None).await?;
     Ok(rows)
 }
 

@@ -398,8 +398,15 @@ impl Work {
         match self.sum(&call) {
             Ok((result, payload)) => {
                 let load = LoadReport { running: 0, queued: 0, slots: 4, limit: 0, call_us: 0 };
-                let report =
-                    RunReport { node: self.own, load, queue_us: 3, run_us: 5, attempts: 1, batch: 1 };
+                let report = RunReport {
+                    node: self.own,
+                    load,
+                    queue_us: 3,
+                    model_load_us: 0,
+                    run_us: 5,
+                    attempts: 1,
+                    batch: 1,
+                };
                 call.reply.answer(&result, Some(&report), payload);
             }
             Err(fault) => call.reply.fail(&fault, None),

@@ -305,7 +305,7 @@ impl Balancer {
         self.lease_among(&self.entries.load(), wanted, tried, Selection::BySession(session), call, now)
     }
 
-    /// Leases `node`, if it can take the call and its load is below `calls_max`.
+    /// Leases `node`, if it can take the call, runs no predecessor, and its load is below `calls_max`.
     pub(crate) fn lease_node(
         &self,
         node: NodeId,
@@ -320,7 +320,11 @@ impl Balancer {
         let Entry { candidate, peer, .. } = entry;
         let has_room =
             !peer.is_excluded(now) && !peer.counts_as_full(now) && peer.load(now) < calls_max.into();
-        let fits = candidate.accepts_calls() && candidate.fit(wanted) == Fit::Ready;
+        let version = |it: &Candidate| it.default_version(wanted, it.find(wanted).1);
+        let mut others = entries.iter().map(|entry| &entry.candidate).filter(|other| other.accepts_calls());
+        let fits = candidate.accepts_calls()
+            && candidate.fit(wanted) == Fit::Ready
+            && others.all(|other| version(other) <= version(candidate));
         (fits && has_room && peer.try_acquire(false, now)).then(|| {
             let (context, model) = self.pick_context(&entries, wanted, call, now);
             self.grant(&Choice::of(entry, false, &context), &context, model)
@@ -494,6 +498,7 @@ impl Balancer {
             leased_at: now,
             peer: Arc::clone(peer),
             is_gateway: matches!(candidate.serves, Serves::Anything),
+            is_load_optional: choice.is_load_optional,
             has_yielded: false,
             link_delay: Duration::ZERO,
             // Only a model that a peer serves gets an entry.

@@ -17,6 +17,11 @@ pub struct Served {
     pub on_demand: bool,
     /// Whether the node supports structured output. Earlier releases ignore a schema.
     pub keeps_schemas: bool,
+    /// Whether the cluster has withdrawn this version. No call may name it then.
+    pub is_withdrawn: bool,
+    /// The version with which the node responds to a call that names none. `None` if that is withdrawn, or a canary
+    /// without its baseline.
+    pub default: Option<ModelVersion>,
 }
 
 /// Which calls a candidate can take.
@@ -122,7 +127,9 @@ impl Candidate {
         for (index, served) in models.iter().enumerate().filter(|(_, served)| served.name == *name) {
             let fit = match served.state {
                 _ if has_schema && !served.keeps_schemas => Fit::NoSchemas,
-                _ if version.is_some_and(|version| version != served.version) => Fit::OtherVersion,
+                _ if version.is_some_and(|version| version != served.version || served.is_withdrawn) => {
+                    Fit::OtherVersion
+                }
                 ModelState::Ready => Fit::Ready,
                 _ if served.on_demand => Fit::OnDemand,
                 state => Fit::NotReady(state),
@@ -132,6 +139,21 @@ impl Candidate {
             }
         }
         best
+    }
+
+    /// Returns the version that a node would run a call with, if it has the model at `position` and is free to choose.
+    /// Of two nodes, the one with the smaller result runs a *predecessor*.
+    pub(crate) fn default_version(
+        &self,
+        wanted: Wanted<'_>,
+        position: Option<usize>,
+    ) -> Option<ModelVersion> {
+        match wanted {
+            Wanted::Model(_, None) | Wanted::ModelWithSchema(_, None) => {
+                self.models().get(position?)?.default
+            }
+            Wanted::Anything | Wanted::Model(..) | Wanted::ModelWithSchema(..) => None,
+        }
     }
 
     /// Returns a node's models. A gateway has none.

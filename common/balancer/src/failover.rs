@@ -158,6 +158,12 @@ impl History {
         self.busy > 0
     }
 
+    /// Returns whether a peer lacked the model, or could not be reached.
+    #[must_use]
+    pub(crate) const fn saw_unavailable(&self) -> bool {
+        self.not_found > 0 || !self.reasons.is_empty()
+    }
+
     /// Returns whether a peer's process has died during an attempt.
     #[must_use]
     pub(crate) const fn saw_crash(&self) -> bool {

@@ -218,7 +218,7 @@ impl<T: Transport> Pool<T> {
             return Err(NoLease::Exhausted);
         }
         let wanted = Wanted::Model(&call.params.model, call.params.version);
-        let now = now.into_std();
+        let (shape, now) = (CallShape { is_rerouted: history.saw_unavailable(), ..shape }, now.into_std());
         if let Some(session) = &call.context.session {
             return self.balancer.lease_owner(session, wanted, history.tried(), shape, now);
         }
@@ -327,8 +327,15 @@ fn destination(lease: &Lease) -> Destination {
 /// Decodes a response. The error describes the protocol violation.
 fn decode_reply(reply: Reply, node: NodeId) -> Result<InferReply, String> {
     // A response without a report gets one with no slots, which `own_load` ignores.
-    let placeholder =
-        || RunReport { node, load: LoadReport::default(), queue_us: 0, run_us: 0, attempts: 1, batch: 1 };
+    let placeholder = || RunReport {
+        node,
+        load: LoadReport::default(),
+        queue_us: 0,
+        model_load_us: 0,
+        run_us: 0,
+        attempts: 1,
+        batch: 1,
+    };
     let result = decode_part(&reply.result).map_err(|fault| fault.message)?;
     Ok(InferReply { result, payload: reply.payload, report: reply.report.unwrap_or_else(placeholder) })
 }

@@ -7,14 +7,14 @@
 mod tests;
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,
 };
 
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons, diagnose};
 use lineside_wire::{
     ClusterId, ClusterStatus, EngineInfo, LoadReport, MemberRow, MemberState, MembersResult, ModelInfo,
-    ModelName, ModelState, ModelVersion, NodeId, Role, Standing,
+    ModelName, ModelState, ModelVersion, NodeId, Role, RolloutState, Standing,
 };
 
 use crate::{Candidate, EjectionReason, PeerStatistics, Served, Serves};
@@ -97,9 +97,7 @@ impl Roster {
             answered_by: self.list.answered_by,
             alive: count(alive),
             not_alive: count(self.rows().len() - alive),
-            models_ready: count(
-                self.models().iter().filter(|model| model.state == ModelState::Ready).count(),
-            ),
+            models_ready: count(self.models().iter().filter(|model| model.takes_requests()).count()),
             models: count(self.models().len()),
             in_flight: sum(|load| load.running.saturating_add(load.queued)),
             slots: sum(|load| load.slots),
@@ -152,8 +150,31 @@ impl Roster {
     /// reported as unavailable rather than unknown.
     #[must_use]
     pub fn nodes(&self) -> Vec<Candidate> {
+        self.nodes_without(|_| false)
+    }
+
+    /// Returns [`Self::nodes`] for a caller that knows which versions the cluster has withdrawn.
+    pub fn nodes_without(&self, is_withdrawn: impl Fn(&ModelInfo) -> bool) -> Vec<Candidate> {
+        let present = self.rows().iter().filter(|row| standing(row).is_present()).filter_map(node_of);
+        let canaries = present.flat_map(|node| &node.models).filter(|model| !model.is_stable());
+        let canaries: BTreeSet<_> = canaries.map(|model| (&model.name, model.version)).collect();
         let node_candidate = |row: &MemberRow| {
             let node = node_of(row)?;
+            let mut defaults = BTreeMap::new();
+            for versions in node.models.chunk_by(|a, b| a.name == b.name) {
+                let mut serving = versions.iter().filter(|model| model.takes_requests());
+                let default = serving.clone().max_by_key(|model| model.precedence());
+                // Nodes promote a canary one after the other.
+                let is_untried = |model: &ModelInfo| {
+                    model.rollout_state() != Some(RolloutState::Proved)
+                        && canaries.contains(&(&model.name, model.version))
+                };
+                let default = default.filter(|default| {
+                    !is_untried(default)
+                        && !serving.any(|model| default.version <= model.version && is_withdrawn(model))
+                });
+                defaults.extend(default.map(|model| (&model.name, model.version)));
+            }
             let served = node.models.iter().map(|model| Served {
                 name: model.name.clone(),
                 version: model.version,
@@ -164,6 +185,8 @@ impl Roster {
                     .as_ref()
                     .and_then(|engine| engine.text)
                     .is_some_and(|text| text.keeps_schemas),
+                is_withdrawn: model.takes_requests() && is_withdrawn(model),
+                default: defaults.get(&model.name).copied(),
             });
             Some(Candidate {
                 slots: node.load.slots,

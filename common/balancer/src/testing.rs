@@ -27,6 +27,8 @@ pub(crate) fn node(name: &str, slots: u32) -> Candidate {
             version: ModelVersion(1),
             state: ModelState::Ready,
             on_demand: false,
+            is_withdrawn: false,
+            default: Some(ModelVersion(1)),
             keeps_schemas: false,
         }]),
     }

@@ -38,6 +38,10 @@ pub struct CallContext {
     /// session, this is only a hint: nothing is lost if another node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<String>,
+    /// Whether another node has the model loaded. A node then evicts no model in use for this call, and rejects it
+    /// instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_load_optional: bool,
 }
 
 fn is_zero(number: &u8) -> bool {
@@ -85,6 +89,9 @@ pub struct RunReport {
     /// Time in the node's queue, in microseconds.
     #[serde(default)]
     pub queue_us: u64,
+    /// The part of that time in which the model was being loaded on demand.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub model_load_us: u32,
     /// The execution time, in microseconds.
     #[serde(default)]
     pub run_us: u64,
@@ -357,6 +364,25 @@ pub struct MemberState {
     /// A summary of the member's pushed settings; absent on releases that do not relay them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<crate::SettingsState>,
+    /// How often the node has loaded and evicted models. Each also changes `models`, which makes peers fetch this.
+    #[serde(default, skip_serializing_if = "LoadCounts::is_zero")]
+    pub model_loads: LoadCounts,
+}
+
+/// Counts what a node has done with its models since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoadCounts {
+    /// Versions that were loaded.
+    pub loads: u64,
+    /// Versions that were unloaded to free memory, or because they were idle.
+    pub evictions: u64,
+}
+
+impl LoadCounts {
+    const fn is_zero(&self) -> bool {
+        self.loads == 0 && self.evictions == 0
+    }
 }
 
 impl MemberState {
@@ -390,6 +416,7 @@ impl MemberState {
             labels: BTreeMap::new(),
             shared: None,
             settings: None,
+            model_loads: LoadCounts { loads: 0, evictions: 0 },
         }
     }
 

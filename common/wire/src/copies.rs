@@ -312,6 +312,9 @@ pub struct OfferParams {
     /// Whether the member first loads the version on trial, and rejects it if it does not load or loses a task.
     #[serde(default, skip_serializing_if = "is_false")]
     pub validate: bool,
+    /// Whether the validation allows a version that passes known bad parts.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub accept: bool,
 }
 
 /// The result of `models.offer`.

@@ -68,9 +68,9 @@ pub mod versions;
 
 pub use activity::*;
 pub use calls::{
-    CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadReport,
-    MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult, ModelInfo, ModelParams, ModelState,
-    ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec,
+    CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadCounts,
+    LoadReport, MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult, ModelInfo, ModelParams,
+    ModelState, ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec,
 };
 pub use clock::wall_clock;
 pub use copies::*;

@@ -1,14 +1,19 @@
 //! Which version of a model serves, and the state of each of the others. Pure.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
     ContentHash, DesiredModel, DesiredVersion, ModelInfo, ModelName, ModelState, ModelVersion, RolloutInfo,
-    RolloutOrder, RolloutParams, RolloutState, TensorSpec, VersionState,
+    RolloutOrder, RolloutParams, RolloutState, TensorSpec, UsedModel, VersionState,
 };
 
 /// The `reason` of a canary that an operator aborted. Members of every release compare this text: see [`explain`].
 pub const ABORTED: &str = "taken back on request: `lineside rollout promote` has it take over";
+
+/// The maximum length of a model's `place`, in bytes. Members exchange it with the desired state.
+pub const PLACE_BYTES_MAX: usize = 1024;
 
 /// Returns a version's `reason` as it is shown to people.
 #[must_use]
@@ -38,7 +43,9 @@ impl ModelInfo {
     /// Orders the versions of a model. The greatest is the serving one, which a request without a version means.
     #[must_use]
     pub fn precedence(&self) -> impl Ord + Copy + use<> {
-        (self.state == ModelState::Ready, self.takes_requests(), self.is_stable(), self.version)
+        // A version that waits for its first request serves, but one that is being loaded has yet to take over.
+        let serves = self.takes_requests() && self.state != ModelState::Loading;
+        (serves, self.takes_requests(), self.is_stable(), self.version)
     }
 }
 
@@ -123,6 +130,38 @@ pub struct DesiredPage {
     /// How the canaries of these models ended. Absent up to 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcomes: Option<Vec<RolloutOutcome>>,
+    /// The `place` settings of these models.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub places: Vec<ModelPlace>,
+    /// The withdrawn versions of these models that the member still serves, while it loads their replacements.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outgoing: Vec<UsedModel>,
+    /// Whether the member may have missed changes, because it has just started or stalled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_behind: bool,
+}
+
+/// The `place` of a version that has served. It also binds the model's earlier versions.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ModelPlace {
+    /// The model.
+    pub name: ModelName,
+    /// The version's manifest.
+    pub manifest: ContentHash,
+    /// The labels that a machine needs, separated by commas.
+    pub place: String,
+}
+
+/// Returns whether a machine with these `labels` has all that a selector such as `line=4, gpu=yes` names.
+#[must_use]
+pub fn has_labels(labels: &BTreeMap<String, String>, place: &str) -> bool {
+    // A label with a colon is not an operator's: it names a model format, which every supported release loads.
+    let mut wanted =
+        place.split(',').map(str::trim).filter(|label| !label.is_empty() && !label.contains(':'));
+    wanted.all(|label| {
+        let (name, value) = label.split_once('=').unwrap_or((label, ""));
+        labels.get(name.trim()).is_some_and(|own| own == value.trim())
+    })
 }
 
 impl DesiredPage {

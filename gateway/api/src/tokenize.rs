@@ -45,7 +45,7 @@ pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpR
             |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
         let Request { model, messages } = serde_json::from_slice(&body).map_err(to_fault)?;
         let inference = ctx.inference()?;
-        let model = inference.language_model(model.as_deref(), None)?;
+        let model = inference.language_model(model.as_deref(), None).await?;
         let request = if messages.is_some() { chat(&model, &body)? } else { body.clone() };
         let (json, reservation) = inference.tokenize(&model, request).await?;
         Ok(HttpResponse::text(StatusCode::OK, "application/json", json).holding(reservation))

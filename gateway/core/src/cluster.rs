@@ -438,6 +438,8 @@ pub struct PushOptions {
     pub inherit: bool,
     /// Whether the version is pushed even if it does not load, or loses a task.
     pub force: bool,
+    /// Whether the version is pushed even if it passes known bad parts.
+    pub accept: bool,
 }
 
 /// The model version that a push has created.

@@ -25,6 +25,9 @@ pub struct Flight {
     pub link_us: u64,
     /// The time of the request and the response between gateway and node.
     pub transfer_us: u64,
+    /// The wait for the model to load on demand.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub load_us: u64,
     pub queue_us: u64,
     pub run_us: u64,
     batch: u32,
@@ -41,16 +44,23 @@ pub struct Flight {
     pub verdict: Option<&'static str>,
 }
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(us: &u64) -> bool {
+    *us == 0
+}
+
 impl From<&RunReport> for Flight {
     fn from(report: &RunReport) -> Self {
-        let RunReport { node, attempts, queue_us, run_us, batch, .. } = *report;
+        let RunReport { node, attempts, queue_us, model_load_us, run_us, batch, .. } = *report;
+        let load_us = u64::from(model_load_us);
         Self {
             node: Some(node),
             attempts,
             failed_attempts: None,
             link_us: 0,
             transfer_us: 0,
-            queue_us,
+            load_us,
+            queue_us: queue_us.saturating_sub(load_us),
             run_us,
             batch,
             streamed_bytes: 0,
@@ -70,6 +80,7 @@ impl Flight {
             failed_attempts: None,
             link_us: 0,
             transfer_us: 0,
+            load_us: 0,
             queue_us: 0,
             run_us: 0,
             batch: 0,

@@ -3,11 +3,14 @@
 pub mod shared;
 pub mod virtual_ip;
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use lineside_wire::{Fault, ModelInfo, ModelParams};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
@@ -17,12 +20,16 @@ use crate::{
     },
     cluster::{
         Cluster,
-        models::{find, not_ready, takes_requests},
+        models::{awaits_first_load, find, load_on_demand, not_ready, takes_requests},
     },
     dispatch::Dispatcher,
     routing::{self, TargetCheck},
 };
 use shared::Shared;
+
+/// How long a request waits for the member list to show a load, and how often it looks. Gossip takes a few rounds.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
+const LISTING_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The cluster as one shard reaches it, and the state that all shards share.
 pub struct Gateway {
@@ -94,6 +101,31 @@ impl Gateway {
     }
 }
 
+/// Returns a model list after the first load of the named model, if it loads on demand: only that tells its inputs and
+/// tasks. `load_time` is set to the time that this took.
+pub async fn loaded(
+    gateway: &Gateway,
+    (name, version): (&str, Option<&str>),
+    deadline: Instant,
+    load_time: Option<&OnceLock<Duration>>,
+) -> Arc<[ModelInfo]> {
+    let awaits_load =
+        |models: &[ModelInfo]| find(models, name, version).ok().filter(|it| awaits_first_load(it)).cloned();
+    let mut models = gateway.models_for(name);
+    let Some(model) = awaits_load(&models) else { return models };
+    let started = Instant::now();
+    if Box::pin(load_on_demand(&*gateway.cluster, &model, deadline)).await {
+        // Otherwise the request might make a second node load it.
+        let until = deadline.min(Instant::now() + LISTING_TIMEOUT);
+        while awaits_load(&models).is_some() && Instant::now() < until {
+            sleep(LISTING_INTERVAL).await;
+            models = gateway.models_for(name);
+        }
+        load_time.inspect(|time| _ = time.set(started.elapsed()));
+    }
+    models
+}
+
 /// Returns a model list in which the named model is fully described. Details that the member list omits are fetched
 /// from a node.
 pub async fn described(
@@ -102,7 +134,17 @@ pub async fn described(
     version: Option<&str>,
     deadline: Instant,
 ) -> Arc<[ModelInfo]> {
-    let models = gateway.models_for(name);
+    described_after(gateway, (name, version), deadline, None).await
+}
+
+/// Like [`described`], with the `load_time` of [`loaded`].
+pub(crate) async fn described_after(
+    gateway: &Gateway,
+    (name, version): (&str, Option<&str>),
+    deadline: Instant,
+    load_time: Option<&OnceLock<Duration>>,
+) -> Arc<[ModelInfo]> {
+    let models = loaded(gateway, (name, version), deadline, load_time).await;
     let Ok(requested) = find(&models, name, version) else { return models };
     // Every usable model has outputs, so an entry with neither inputs nor outputs is truncated.
     if !takes_requests(requested) || !requested.inputs.is_empty() || !requested.outputs.is_empty() {

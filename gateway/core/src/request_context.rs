@@ -23,7 +23,7 @@ use crate::{
     cluster::Cluster,
     endpoints::Target,
     errors::{Rejection, shown_name},
-    gateway::{Gateway, described, shared::Shared},
+    gateway::{Gateway, described_after, shared::Shared},
     inference::{
         Envelope, IgnoredFields, Inference, Preview,
         streaming::{Forwarder, STREAMED_BYTES_MIN},
@@ -44,6 +44,8 @@ pub struct RequestState {
     pub arrived: Instant,
     /// The model in the request's path or body.
     pub model: OnceLock<String>,
+    /// How long the request has waited for its model's first load, before it could be read.
+    pub load_time: OnceLock<Duration>,
     /// The remaining quotas of the limits that the request was charged to.
     pub left: Allowances,
     /// Whether the next request on the connection can be read.
@@ -80,7 +82,8 @@ impl<'a> RequestContext<'a> {
 
     /// Returns a model list in which `target` is fully described.
     pub async fn described(&self, target: &Target<'_>) -> Arc<[ModelInfo]> {
-        described(self.gateway, &target.model, target.version.as_deref(), self.deadline(None)).await
+        let model = (&*target.model, target.version.as_deref());
+        described_after(self.gateway, model, self.deadline(None), Some(&self.state.load_time)).await
     }
 
     pub fn shared(&self) -> &Arc<Shared> {

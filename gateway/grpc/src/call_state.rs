@@ -246,7 +246,7 @@ impl CallState {
         let (reservation, bytes) = self.call_memory.take().map_err(status::of_fault)?;
         let message = Message { request, reservation, bytes, arrived: self.arrived };
         let caller = self.caller.as_ref().ok_or_else(|| Status::internal("an inference is never free"))?;
-        if self.is_for_text(&message.request) {
+        if self.may_be_for_text(&message.request) && self.is_for_text(&message.request, caller).await {
             let StreamedText { text, head } = self.generate(message, caller, 0, None).await?;
             let flight = text.flight();
             let whole = text.whole().await.map_err(status::of_fault)?;

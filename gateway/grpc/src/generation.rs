@@ -5,12 +5,15 @@
 use bytes::Bytes;
 use lineside_gateway_core::{
     admission::{auth::Caller, egress::mark},
-    cluster::deadline::shorter,
+    cluster::{deadline::shorter, models::awaits_first_load},
     dispatch::InferenceError,
     errors::invalid,
+    gateway::loaded,
     inference::{Generation, GenerationOptions, GenerationRequest, Inference, PROMPT_FIELDS, Prompt},
 };
-use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor};
+use lineside_wire::{
+    Datatype, Fault, ModelInfo, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor,
+};
 use serde_json::value::to_raw_value;
 use tokio::time::Instant;
 use tonic::Status;
@@ -66,14 +69,28 @@ impl TextHead {
     }
 }
 
+fn is_language_model(model: &ModelInfo) -> bool {
+    model.engine.as_ref().is_some_and(|engine| engine.text.is_some())
+}
+
 impl CallState {
-    /// Whether a request is for a language model.
-    pub(super) fn is_for_text(&self, request: &ModelInferRequest) -> bool {
+    /// Whether a request is for a language model, or looks so and its model has yet to be loaded.
+    pub(super) fn may_be_for_text(&self, request: &ModelInferRequest) -> bool {
         let models = self.gateway.models_for(&request.model_name);
-        models.iter().any(|model| {
-            model.name.as_str() == request.model_name
-                && model.engine.as_ref().is_some_and(|engine| engine.text.is_some())
-        })
+        let has_prompt = || request.inputs.iter().any(|input| input.name == INPUT);
+        let mut versions = models.iter().filter(|model| model.name.as_str() == request.model_name);
+        versions.any(|model| is_language_model(model) || (awaits_first_load(model) && has_prompt()))
+    }
+
+    /// Settles [`Self::may_be_for_text`], by a load if necessary.
+    pub(super) async fn is_for_text(&self, request: &ModelInferRequest, caller: &Caller) -> bool {
+        let (name, version) = (request.model_name.as_str(), Some(request.model_version.as_str()));
+        if !caller.sees_model(name) {
+            return true;
+        }
+        let deadline = self.shared().deadline(Instant::now(), None);
+        let models = loaded(&self.gateway, (name, version.filter(|it| !it.is_empty())), deadline, None).await;
+        models.iter().any(|model| model.name.as_str() == name && is_language_model(model))
     }
 
     /// Starts a generation, and charges `calls` to the rate limit.
@@ -104,7 +121,7 @@ impl CallState {
         let envelope = &mut inference.envelope;
         envelope.timeout = shorter(envelope.timeout, timeout);
         envelope.context.affinity = affinity.or(envelope.context.affinity.take());
-        let (request, mut head) = Self::text_request(&mut inference, decoded)?;
+        let (request, mut head) = Self::text_request(&mut inference, decoded).await?;
         drop(message.reservation);
         let text = inference.generate(request).await?;
         if let Some(source) = text.flight().source {
@@ -113,13 +130,13 @@ impl CallState {
         Ok(StreamedText { text, head })
     }
 
-    fn text_request(
+    async fn text_request(
         inference: &mut Inference<'_>,
         decoded: DecodedRequest,
     ) -> Result<(GenerationRequest, TextHead), Fault> {
         let (id, params, payload) = decoded.into_parts();
         let version = params.version.map(|version| version.to_string());
-        let model = inference.language_model(Some(params.model.as_str()), version.as_deref())?;
+        let model = inference.language_model(Some(params.model.as_str()), version.as_deref()).await?;
         let inputs: Vec<_> = params.inputs.iter().filter(|input| input.name != STREAM).collect();
         let [input] = inputs[..] else {
             return Err(invalid(format!("{} takes one input, {INPUT}", params.model)));

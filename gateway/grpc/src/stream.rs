@@ -296,7 +296,7 @@ impl Driver {
             id: request::id(&request.id).unwrap_or_default().to_owned(),
             ..ModelInferResponse::default()
         };
-        let chunks = self.state.is_for_text(&request).then(|| {
+        let chunks = self.state.may_be_for_text(&request).then(|| {
             let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
             self.chunks.insert(number, receiver);
             chunks
@@ -314,7 +314,9 @@ impl Driver {
                 let (reservation, bytes) = taken?;
                 let caller = caller?;
                 let message = Message { request, reservation, bytes, arrived };
-                if let Some(chunks) = chunks {
+                if let Some(chunks) = chunks
+                    && state.is_for_text(&message.request, &caller).await
+                {
                     let text = state.generate(message, &caller, u32::from(number > 0), deadline).await?;
                     return Ok((Ok(stream_response(stream_text(text, &chunks).await?)), None));
                 }

@@ -187,6 +187,9 @@ pub struct PublishParams {
     /// Whether the model may replace one of the same name.
     #[serde(default)]
     pub replace: bool,
+    /// Whether it may pass known bad parts.
+    #[serde(default)]
+    pub accept: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -78,7 +78,7 @@ impl ManageCall {
     }
 
     pub(crate) fn deadline(&self, shared: &Shared, arrived: Instant, timeout: Option<Duration>) -> Instant {
-        if matches!(self, Self::InstallSamples | Self::CheckRollback(_)) {
+        if matches!(self, Self::InstallSamples | Self::Rollback(_) | Self::CheckRollback(_)) {
             shared.change_deadline(arrived, timeout)
         } else {
             shared.deadline(arrived, timeout)

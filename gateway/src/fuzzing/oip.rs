@@ -94,6 +94,7 @@ fn reply(inputs: &[TensorHeader], payload: &Bytes) -> InferReply {
             node: NodeId::from_bytes([7; 16]),
             load: LoadReport::default(),
             queue_us: 0,
+            model_load_us: 0,
             run_us: 0,
             attempts: 1,
             batch: 1,

@@ -43,6 +43,7 @@ impl Exchange<'_> {
         let record = || {
             let mut record = self.record(flight, &summary);
             record.limit = outcome.as_ref().err().and_then(|rejection| rejection.limit);
+            record.load_us += self.state.load_time.get().map_or(0, |time| time.as_micros() as u64);
             record.upload_us =
                 head.extensions.get().map_or(0, |upload: &UploadTimes| upload.duration.as_micros() as u64);
             record

@@ -215,6 +215,7 @@ impl Line {
                 node: PRESS,
                 load: LoadReport::default(),
                 queue_us: 1,
+                model_load_us: 0,
                 run_us: 2,
                 attempts: 2,
                 batch: 1,

@@ -99,6 +99,7 @@ const RULES: &[(&str, Rule)] = &[
     ("state/quality.json", Rule::Alone),
     ("state/record-gateways.json", Rule::Alone),
     ("state/rollouts.json", Rule::Alone),
+    ("state/served.json", Rule::Alone),
     ("access.jsonl*", Rule::Recreatable),
     // Other ports are taken on another machine.
     ("settings.ports.toml", Rule::Recreatable),

@@ -190,7 +190,8 @@ impl Commissioner {
         let steps = async {
             self.wait_for_pins(&checked.draft.config.name, plan, &recipes::of_table(&line)).await?;
             for (number, taught) in &plan.taught {
-                let pushed = Box::pin(self.teaching.push(taught, THRESHOLD.into(), engineer)).await;
+                // The review has shown the parts that it would pass.
+                let pushed = Box::pin(self.teaching.push(taught, THRESHOLD.into(), true, engineer)).await;
                 let is_rejected =
                     |fault: &Fault| fault.executed == Executed::No && fault.code != FaultCode::Unreachable;
                 may_have_version |= !pushed.as_ref().is_err_and(is_rejected);

@@ -243,7 +243,7 @@ impl Teaching {
     }
 
     pub(super) async fn publish(&self, params: PublishParams, engineer: &Engineer) -> Result<Value, Fault> {
-        let PublishParams { station, recipe, threshold, replace } = params;
+        let PublishParams { station, recipe, threshold, replace, accept } = params;
         let threshold = threshold.unwrap_or(THRESHOLD.into());
         // At 1 every part would pass.
         if !(0.001..=0.999).contains(&threshold) {
@@ -258,15 +258,16 @@ impl Teaching {
                 "the cluster has a model {model}: confirm with replace that this one takes over"
             )));
         }
-        let pushed = Box::pin(self.push(&taught, threshold, engineer)).await?;
+        let pushed = Box::pin(self.push(&taught, threshold, accept, engineer)).await?;
         Ok(json!({"model": pushed.name, "version": pushed.version}))
     }
 
-    /// Pushes a result as its model's next version.
+    /// Pushes a result as its model's next version. With `accept`, it may pass known bad parts.
     pub(super) async fn push(
         &self,
         taught: &Taught,
         threshold: f64,
+        accept: bool,
         engineer: &Engineer,
     ) -> Result<PushedModel, Fault> {
         let Taught { model, folder, id, .. } = taught.clone();
@@ -292,7 +293,7 @@ impl Teaching {
         for piece in graph.chunks(1 << 20) {
             upload.write(Bytes::copy_from_slice(piece)).await?;
         }
-        Box::new(upload).finish(PushOptions { inherit: false, force: false }).await
+        Box::new(upload).finish(PushOptions { inherit: false, force: false, accept }).await
     }
 
     /// The child reads the images from where they are.

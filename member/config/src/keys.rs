@@ -295,6 +295,8 @@ request. See docs/guides/model-loading.md."
         if |size: &Size| size.0 == 0 || size.0 >= MEMORY_MIN;
     "With `on_demand`, the memory budget for models. Beyond it, the least recently used idle ones are
 unloaded."
+    node.idle_timeout: "a duration, for example \"10m\"; 0s is unlimited";
+    "With `on_demand`, unload a model after this long without a request."
     node.run_memory_max in run_memory_max: live "a size from 64MiB, for example \"8GiB\", or \"auto\"",
         if |size: &Option<Size>| size.is_none_or(|size| size.0 >= RUN_MEMORY_MIN);
     "Memory for the tensors of all running requests. \"auto\" is half of the machine's or its cgroup's

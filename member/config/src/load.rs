@@ -395,14 +395,18 @@ impl Loader {
     }
 
     fn check_models(&mut self) {
-        let Node { control, on_demand, memory_max, ref load, .. } = self.settings.config.node;
+        let Node { control, on_demand, memory_max, idle_timeout, ref load, .. } = self.settings.config.node;
         if control != Control::Explicit && load.is_some() {
             let why = "it is set, and only used where node.control is \"explicit\"".to_owned();
             self.conflict(&["node.load"], why, "set node.control to \"explicit\", or leave it out");
         }
-        if !on_demand && memory_max.0 != 0 {
-            let why = "it is set, and only used where node.on_demand is true".to_owned();
-            self.conflict(&["node.memory_max"], why, "set node.on_demand to true, or leave it out");
+        for (key, is_set) in
+            [("node.memory_max", memory_max.0 != 0), ("node.idle_timeout", !idle_timeout.is_zero())]
+        {
+            if is_set && !on_demand {
+                let why = "it is set, and only used where node.on_demand is true".to_owned();
+                self.conflict(&[key], why, "set node.on_demand to true, or leave it out");
+            }
         }
     }
 

@@ -131,6 +131,8 @@ pub struct Node {
     pub on_demand: bool,
     /// The memory budget for models that are loaded on demand; 0 is unlimited.
     pub memory_max: Size,
+    /// How long a model that was loaded on demand stays without a request; 0 is unlimited.
+    pub idle_timeout: Duration,
     /// Whether a model is validated in a separate process before it is loaded.
     pub trial: bool,
     /// The timeout of a validation run.
@@ -266,6 +268,7 @@ impl Default for Node {
             poll_interval: Duration::from_secs(10),
             load: None,
             on_demand: false,
+            idle_timeout: Duration::ZERO,
             memory_max: Size(0),
             trial: true,
             trial_time_max: Duration::from_secs(120),

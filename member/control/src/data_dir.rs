@@ -19,6 +19,9 @@ use crate::{
 /// Holds the state that persists across restarts. Relative to the data directory.
 pub const STATE_DIRECTORY: &str = "state";
 
+/// Holds incomplete uploads, and the files of child processes. It is emptied at each start.
+pub const UPLOADS_DIRECTORY: &str = "run/uploads";
+
 /// The lock that a running member holds on its data directory.
 const LOCK_FILE: &str = "run/lock";
 

@@ -14,6 +14,7 @@
 #![expect(missing_docs, reason = "items are public for the member's other crates only")]
 
 pub mod authority;
+pub mod child;
 pub mod cluster;
 mod compat;
 pub mod cordon;

@@ -4,6 +4,7 @@
 //! commutative, associative and idempotent, so members that have exchanged their states converge, in any order.
 
 mod outcomes;
+mod places;
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -53,9 +54,20 @@ pub struct DesiredState {
     /// Kept separate from `models`, so that merging the same entry from a member of 0.6.0 cannot overwrite an outcome.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     outcomes: BTreeMap<ModelName, Vec<RolloutOutcome>>,
+    /// The `place` of each content that has served, from a model's first one on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    places: BTreeMap<ModelName, BTreeMap<ContentHash, String>>,
 }
 
 impl DesiredState {
+    /// Merges a whole state.
+    pub fn merge_state(&mut self, other: &Self) {
+        let changed = other.models().filter(|model| self.models.get(&model.name) != Some(model));
+        Vec::from_iter(changed).into_iter().for_each(|model| self.merge(model));
+        other.outcomes().for_each(|outcome| self.merge_outcome(outcome.clone()));
+        other.places.keys().flat_map(|name| other.places_of(name)).for_each(|place| self.merge_place(place));
+    }
+
     /// Merges another member's record of one model.
     pub fn merge(&mut self, other: &DesiredModel) {
         let empty = || DesiredModel { name: other.name.clone(), versions: Vec::new(), history: Vec::new() };

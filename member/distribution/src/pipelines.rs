@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 
 use lineside_wire::{
     Diagnostic, ModelCopy, ModelName, NodeId, Severity, SharedModels, SharedPipeline, UsedModel, problem,
+    versions::has_labels,
 };
 
-use crate::{Machine, Placement, place, placement::has_labels};
+use crate::{Machine, Placement, place};
 
 /// The label that is added to the `place` of a pipeline or a WebAssembly model. No member of an earlier release has it,
 /// so none fetches a model that it cannot load, or counts towards its `copies`. Settings cannot name it: they allow no
 /// colon.
-pub(crate) const FORMAT_LABEL: &str = "lineside:formats=2";
+const FORMAT_LABEL: &str = "lineside:formats=2";
 
 /// The maximum number of models in the pipelines that a member announces: 256 KiB with the longest names.
 const USED_MODELS_MAX: usize = 2048;
@@ -87,7 +88,7 @@ pub(crate) fn reference_replica<'a>(used: &'a UsedModel, machines: &[Machine<'a>
 /// Whether a machine lacks the labels for a step's model, and has no operator's file of it.
 pub(crate) fn is_excluded(shared: &SharedModels, model: &ModelCopy) -> bool {
     let is_by_hand = || shared.copies.iter().any(|own| own.by_hand && own.name == model.name);
-    !has_labels(shared, &model.place) && !is_by_hand()
+    !has_labels(&shared.labels, &model.place) && !is_by_hand()
 }
 
 /// Whether a step's model is elsewhere and not ready on this machine. A pinned version is loaded with its pipeline, so
@@ -139,7 +140,7 @@ fn unplaced_message(pipeline: &ModelCopy, models: &[&ModelCopy], machines: &[Mac
 }
 
 /// Describes the labels that a version's settings require, if any.
-fn labels(copy: &ModelCopy) -> Option<String> {
+pub(crate) fn labels(copy: &ModelCopy) -> Option<String> {
     let place = copy.place.trim_end_matches(FORMAT_LABEL).trim_end_matches(',');
     (!place.is_empty()).then(|| format!("{} needs {place}", copy.name))
 }
@@ -175,7 +176,7 @@ pub fn release_warnings(
     names.difference(&reported).map(warning).collect()
 }
 
-fn diagnostic(severity: Severity, name: &ModelName, message: String) -> Diagnostic {
+pub(crate) fn diagnostic(severity: Severity, name: &ModelName, message: String) -> Diagnostic {
     Diagnostic { severity, about: problem::COPIES.to_owned(), model: Some(name.clone()), message }
 }
 

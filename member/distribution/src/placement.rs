@@ -6,13 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels};
+use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels, versions::has_labels};
 
 use crate::{
     fetch::mix_bits,
-    pipelines::{
-        FORMAT_LABEL, has_new_format, is_excluded, models_of, reference_replica, step_replicas, uses_of,
-    },
+    pipelines::{has_new_format, is_excluded, models_of, reference_replica, step_replicas, uses_of},
 };
 
 /// A candidate for a replica.
@@ -89,7 +87,7 @@ pub fn place(copy: &ModelCopy, machines: &[Machine<'_>]) -> BTreeMap<NodeId, Pla
             places.insert(*node, if is_same_content { Placement::ByHand } else { Placement::OtherFile });
         } else if has_new_format(copy) && shared.desired.is_none() {
             places.insert(*node, Placement::EarlierRelease);
-        } else if !has_labels(shared, &copy.place) {
+        } else if !has_labels(&shared.labels, &copy.place) {
             places.insert(*node, Placement::OtherLabels);
         } else if steps.iter().any(|(_, model)| is_excluded(shared, model)) {
             places.insert(*node, Placement::OtherStepLabels);
@@ -132,16 +130,6 @@ pub fn asked_copies(copy: &ModelCopy, machines: &[Machine<'_>]) -> u16 {
             && other.manifest == copy.manifest
     });
     serving.map(|other| other.copies).max().unwrap_or(copy.copies)
-}
-
-/// Whether a machine has all the labels of a selector such as `line=4, gpu=yes`.
-pub(crate) fn has_labels(shared: &SharedModels, place: &str) -> bool {
-    let mut wanted =
-        place.split(',').map(str::trim).filter(|label| !label.is_empty() && *label != FORMAT_LABEL);
-    wanted.all(|label| {
-        let (name, value) = label.split_once('=').unwrap_or((label, ""));
-        shared.labels.get(name.trim()).is_some_and(|own| own == value.trim())
-    })
 }
 
 /// Returns the memory that a machine's other models need: for each, the sum of its serving versions, but at least its

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use lineside_wire::{
-    ContentHash, Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, SharedModels, SharedPipeline,
-    VersionState,
+    ContentHash, Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, Severity, SharedModels,
+    SharedPipeline, VersionState, versions::has_labels,
 };
 
 use crate::{
@@ -68,7 +68,7 @@ pub struct Plan {
     pub conflicts: Vec<Conflict>,
     /// The versions that are not fetched for lack of memory.
     pub too_large: Vec<ModelCopy>,
-    /// Why local pipelines cannot be placed.
+    /// Why local versions cannot be placed.
     pub diagnostics: Vec<Diagnostic>,
 }
 
@@ -130,6 +130,7 @@ pub fn plan(own: Own<'_>, members: &[ListedMember<'_>]) -> Plan {
     };
     plan.serve.retain(|copy| !old.contains(&copy) && !is_held_back(copy));
     plan.diagnostics = pipelines::diagnostics(Machine { node: own.node, shared: &shared }, &view.machines);
+    plan.diagnostics.extend(own.copies.iter().filter_map(|copy| view.unplaced(copy)));
     plan.discard.extend(old.into_iter().cloned());
     view.fetch(&mut plan);
     plan
@@ -213,6 +214,8 @@ impl<'a> View<'a> {
             {
                 plan.discard.push(copy.clone());
             }
+            // The replica is kept until the machines with the labels have fetched it.
+            None if !has_labels(own.labels, &copy.place) => {}
             // The replica serves until the winning content has arrived.
             None => plan.serve.push(copy.clone()),
             // The replica may be needed until the winner serves. One that was pushed here is kept for its owner.
@@ -262,15 +265,40 @@ impl<'a> View<'a> {
             && !self.own.known.is_deleted(winner, self.own.desired)
     }
 
-    /// Whether a local station or pipeline pins this version, or it is a pipeline's newest version, which may have been
-    /// pushed to a machine that cannot run it.
+    /// Whether a local station or pipeline pins this version, or it is the newest one and may have been pushed to a
+    /// machine that cannot run it: that of a pipeline, or one with a `place`.
     fn is_needed_before_it_serves(&self, copy: &ModelCopy) -> bool {
         let mut used = self.own.pipelines.iter().flat_map(|pipeline| &pipeline.models);
-        let is_newest =
-            || self.winners.range(key(copy)..).nth(1).is_none_or(|((name, _), _)| *name != copy.name);
+        let is_restricted = || pipelines::labels(copy).is_some() || models_of(copy, &self.machines).is_some();
         used.any(|used| used.name == copy.name && used.version == Some(copy.version))
             || self.own.station_pins.contains(&key(copy))
-            || (models_of(copy, &self.machines).is_some() && is_newest())
+            || (is_restricted() && self.is_newest(copy))
+    }
+
+    /// Whether a present member has this version, and no higher one that may serve.
+    fn is_newest(&self, copy: &ModelCopy) -> bool {
+        let from_here = self.winners.range(key(copy)..).map(|(version, _)| version);
+        let versions = from_here.take_while(|(name, _)| *name == copy.name);
+        let newest = versions.filter(|(name, version)| self.own.desired.may_serve(name, *version)).last();
+        newest == Some(&key(copy))
+    }
+
+    /// Reports a model's newest version if no running member has its labels. A pipeline has its own report.
+    fn unplaced(&self, copy: &ModelCopy) -> Option<Diagnostic> {
+        let needs = pipelines::labels(copy)?;
+        let is_placed = self.machines.iter().any(|machine| has_labels(&machine.shared.labels, &copy.place));
+        if is_placed || !self.is_newest(copy) || models_of(copy, &self.machines).is_some() {
+            return None;
+        }
+        let ModelCopy { name, version, .. } = copy;
+        let message = format!(
+            "no running member has the labels for {name} version {version} ({needs}): start one, or change `place` \
+             or member.labels"
+        );
+        // An operator's file serves where it is.
+        let mut copies = self.contents[&key(copy)].iter();
+        let severity = if copies.any(|copy| copy.by_hand) { Severity::Warning } else { Severity::Problem };
+        Some(pipelines::diagnostic(severity, name, message))
     }
 
     /// Returns the other members that have this content: partially if `partial`, and otherwise completely.

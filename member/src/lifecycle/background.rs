@@ -18,8 +18,8 @@ use lineside_member_control::{
     cordon::OperatorOrders,
     data_dir::state_directory,
     models::{
-        Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, follow_desired, keep_station_pins,
-        rollouts,
+        Catalog, KnownBadParts, ModelRequest, ModelSharing, Peers, PieceServer, SharingProblem,
+        keep_station_pins, rollouts,
     },
     replication::ServerDriver,
 };
@@ -48,19 +48,12 @@ impl RunningMember {
         let Self { local, mesh, discovery, cluster_state, node, background, .. } = self;
         background.spawn(Arc::clone(cluster_state).follow(discovery.view()));
         if let Some(node) = node.clone() {
-            let own = local.state().node;
-            background.spawn(rollouts::follow(node.clone(), own, Arc::clone(cluster_state)));
-            background.spawn(isolated_models::follow(node, own, Arc::clone(cluster_state)));
+            background.spawn(isolated_models::follow(node, local.state().node, Arc::clone(cluster_state)));
         }
-        // A member that distributes models has the desired state already.
-        if self.service.pieces.is_none() && local.state().gateway {
-            background.spawn(Box::pin(follow_desired(
-                local.state().node,
-                mesh.clone(),
-                Arc::clone(cluster_state),
-            )));
-        }
-        let announced = announcements::announce_changes(Arc::clone(local), node.clone(), discovery.clone());
+        let desired = Arc::clone(&self.service.desired);
+        let caught_up = async move { desired.caught_up().await };
+        let announced =
+            announcements::announce_changes(Arc::clone(local), node.clone(), discovery.clone(), caught_up);
         background.spawn(announced);
         let clocks =
             clock_check::check_again(skews, clock, Arc::clone(local), discovery.clone(), mesh.clone());
@@ -77,6 +70,17 @@ impl RunningMember {
             };
             background.spawn(limits.run(self.settings.clone()));
         }
+    }
+
+    /// Follows the cluster's decisions on versions. `has_seeds` is whether this member was given addresses of others.
+    pub(super) fn follow_versions(&mut self, config: &Config, has_seeds: bool) {
+        let (own, cluster_state) = (self.local.state().node, || Arc::clone(&self.cluster_state));
+        let peers = Peers { own, mesh: self.mesh.clone(), cluster_state: cluster_state(), has_seeds };
+        self.background.spawn(Box::pin(Arc::clone(&self.service.desired).follow(peers)));
+        let Some(node) = self.node.clone() else { return };
+        let known_bad = KnownBadParts::new(own, self.mesh.clone(), cluster_state(), config.clone());
+        self.service.pieces.iter().for_each(|server| drop(server.known_bad.set(Arc::clone(&known_bad))));
+        self.background.spawn(Box::pin(rollouts::follow(node, own, cluster_state(), known_bad)));
     }
 
     /// Renews the certificate, and follows the cluster's trust lists.

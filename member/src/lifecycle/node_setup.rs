@@ -48,6 +48,7 @@ pub(crate) fn start_node(
         control: control(&config.node),
         on_demand: config.node.on_demand,
         memory_max: (config.node.memory_max.0 != 0).then_some(config.node.memory_max.0),
+        idle_timeout: Some(config.node.idle_timeout).filter(|timeout| !timeout.is_zero()),
         trial: config.node.trial.then(|| trial(&config.node)).transpose()?,
         schema_trial: lineside_disk::own_program()
             .ok()

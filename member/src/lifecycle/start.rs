@@ -22,7 +22,7 @@ use lineside_member_control::{
     cordon::OperatorRpc,
     data_dir::{self, DataDirLock},
     error::{FailureKind, MemberError, OrFail as _},
-    models::{self, Catalog, ModelRequest, PieceServer, SharingProblem, follow_trust, only_signed},
+    models::{self, Catalog, Desired, ModelRequest, PieceServer, SharingProblem, follow_trust, only_signed},
     pushed_settings::SettingsRpc,
     roles::Roles,
 };
@@ -73,6 +73,7 @@ pub(crate) async fn start(
     reloads: watch::Receiver<u64>,
 ) -> Result<RunningMember, MemberError> {
     let data_dir = data_dir::lock(&settings.config.data_dir())?;
+    drop(std::fs::remove_dir_all(settings.config.data_dir().join(data_dir::UPLOADS_DIRECTORY)));
     let settings = &mut *Box::new(settings.clone());
     let moved = MovedPorts::find(settings, roles, options.join.is_some());
     let config = &settings.config;
@@ -153,7 +154,8 @@ fn assemble(
         credentials,
         ca,
     };
-    let Models { node, distribution, check } = startup.open_models(library, shares, legacy_models)?;
+    let Models { node, desired, distribution, check } =
+        startup.open_models(library, shares, legacy_models)?;
     if let Some(node) = &node {
         node.set_run_memory_max(settings.run_memory_max.map(|size| size.0));
     }
@@ -166,7 +168,7 @@ fn assemble(
         startup.ca.clone(),
         operators,
         pushed.clone(),
-        distribution.as_ref().map(|(_, (server, _))| Arc::clone(server)),
+        (desired, distribution.as_ref().map(|(_, (server, _))| Arc::clone(server))),
     ));
     drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
@@ -195,6 +197,7 @@ fn assemble(
     if let Some(check) = check {
         running.background.spawn(follow_trust(check, startup.credentials.clone()));
     }
+    running.follow_versions(config, !seeds.is_empty());
     let sharing = SharingProblem::default();
     if let Some((catalog, pieces)) = distribution {
         running.share_models(catalog, pieces, Arc::clone(&sharing));
@@ -238,6 +241,7 @@ struct StartContext<'a> {
 /// The components that run and distribute models.
 struct Models {
     node: Option<Node>,
+    desired: Arc<Desired>,
     distribution: Option<(Catalog, PieceService)>,
     /// Rejects unsigned models, if `node.signed_only` is set.
     check: Option<LoadCheck>,
@@ -276,8 +280,10 @@ impl StartContext<'_> {
                 )
             })
             .transpose()?;
-        let serve = |(catalog, node)| (catalog, PieceServer::new(node, legacy, config.node.share_rate.0));
-        Ok(Models { distribution: catalog.zip(node.clone()).map(serve), node, check })
+        let desired = Desired::new(node.clone(), catalog.as_ref().map(Catalog::desired));
+        let server = |node| PieceServer::new(node, legacy, Arc::clone(&desired), config.node.share_rate.0);
+        let distribution = catalog.zip(node.clone()).map(|(catalog, node)| (catalog, server(node)));
+        Ok(Models { node, desired, distribution, check })
     }
 
     fn bind(&self, service: &Arc<MemberService>, addresses: &AddressBook) -> Result<Sockets, MemberError> {

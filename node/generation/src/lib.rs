@@ -222,6 +222,8 @@ pub struct Generator {
     info: GeneratorInfo,
     work: Sender<Work>,
     requests: AtomicU64,
+    /// Each [`Generation`] holds a clone.
+    in_use: Arc<()>,
     closing: Arc<AtomicBool>,
     stopper: Arc<dyn Stopper>,
     /// Senders that are dropped when the model's thread exits.
@@ -311,7 +313,7 @@ impl Generator {
             worker.run();
             held_by_worker.lock().unwrap_or_else(PoisonError::into_inner).clear();
         })?;
-        Ok(Self { info, work, requests: AtomicU64::new(0), closing, stopper, held })
+        Ok(Self { info, work, requests: AtomicU64::new(0), in_use: Arc::default(), closing, stopper, held })
     }
 
     /// Returns the model's properties.
@@ -327,6 +329,12 @@ impl Generator {
     /// [`Generation`]: the prompt is too long, or the chat template rejects it.
     pub fn generate(&self, request: GenerateRequest) -> Result<Generation, Fault> {
         self.generate_counted(request, RunningGenerations::default())
+    }
+
+    /// Whether no generation is running or queued.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.in_use) == 1
     }
 
     /// Like [`Self::generate`]; a long generation adds the slots that it displaces to `load`.
@@ -347,6 +355,7 @@ impl Generator {
             end,
             start: Arc::clone(&start),
             keep_alive: Arc::clone(&keep_alive),
+            _in_use: Arc::clone(&self.in_use),
         };
         let prompt = PendingPrompt { id, request, seed, tokens, outcome, load, start, keep_alive };
         self.enqueue(Work::Generate(Box::new(prompt))).map(|()| generation)
@@ -412,6 +421,7 @@ pub struct Generation {
     end: oneshot::Receiver<Result<GenerationResult, Fault>>,
     start: Arc<OnceLock<GenerationStart>>,
     keep_alive: Arc<Notify>,
+    _in_use: Arc<()>,
 }
 
 impl Generation {

@@ -60,10 +60,6 @@ impl ModelFormat {
 pub struct PipelineNeeds {
     /// The models of its steps, each with the version that it pins.
     pub models: Vec<(ModelName, Option<ModelVersion>)>,
-    /// The number of replicas. 0 means every machine.
-    pub copies: u16,
-    /// Labels that these machines must have.
-    pub place: String,
 }
 
 impl PipelineNeeds {
@@ -73,7 +69,7 @@ impl PipelineNeeds {
         if settings.steps.is_none() {
             return Err(format!("{} has no [[steps]], so it is not a pipeline", file.display()));
         }
-        Ok(Self { models: settings.step_models(), copies: settings.copies, place: settings.place })
+        Ok(Self { models: settings.step_models() })
     }
 }
 

@@ -49,6 +49,7 @@ mod listing;
 pub mod load_check;
 mod local;
 pub mod normalisation;
+pub mod open_files;
 pub mod policy;
 mod replicas;
 pub mod scan;
@@ -66,8 +67,8 @@ pub use listing::{
     names, read,
     rejected_entry::RejectedEntry,
 };
-pub use local::{LocalVersion, received_path, received_steps};
-pub use replicas::{ClusterModels, REMOVED, Replica, VersionFiles, WithheldVersion};
+pub use local::{LocalVersion, place_of, received_path, received_steps};
+pub use replicas::{ClusterModels, REMOVED, Replica, VersionFiles, WITHDRAWN, WithheldVersion};
 pub use signature::Signature;
 pub use stamps::Stamps;
 pub use truncate::clipped;

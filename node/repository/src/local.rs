@@ -65,6 +65,18 @@ fn name_of(path: &Path) -> Option<ModelName> {
     }
 }
 
+/// Returns the `place` in the settings among a version's files. Invalid settings have none. Reads the disk.
+#[must_use]
+pub fn place_of(files: &BTreeMap<String, PathBuf>) -> String {
+    let place = || {
+        let bytes =
+            fs::read(files.get("version/model.toml").or_else(|| files.get(SETTINGS_FILES[0]))?).ok()?;
+        let table: toml::Table = lineside_disk::text::decode(&bytes, None).ok()?.parse().ok()?;
+        Some(table.get("place")?.as_str()?.to_owned())
+    };
+    place().unwrap_or_default()
+}
+
 impl LocalVersion {
     /// Finds the files of the version at `path`: a model file, a version's directory, or a model's directory, whose
     /// newest version is taken.

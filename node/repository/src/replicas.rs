@@ -31,6 +31,9 @@ use crate::{
 /// Part of the reason why a version of the repository does not serve after `lineside models rm`.
 pub const REMOVED: &str = "was removed from the cluster, and this file was put here by a person";
 
+/// The reason that is listed for a withdrawn version until it is unloaded.
+pub const WITHDRAWN: &str = "withdrawn by the cluster: `lineside models history` lists the versions";
+
 /// The versions that the cluster adds to a node's repository, and those that it withholds from serving.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterModels {
@@ -38,6 +41,8 @@ pub struct ClusterModels {
     pub copies: Vec<Replica>,
     /// Versions that do not serve, although they are in the repository.
     pub withheld: Vec<WithheldVersion>,
+    /// Versions that stop serving even if their replacement cannot be loaded.
+    pub withdrawn: Vec<VersionId>,
     /// Versions that a pipeline pins, while a newer one serves in the cluster and none is here.
     pub outdated_pins: Vec<VersionId>,
     /// Versions that station recipes pin. Like those that pipelines pin, they serve beside the newest.
@@ -77,8 +82,9 @@ impl ClusterModels {
         let copies = changed(&self.copies, &before.copies).into_iter().map(|copy| &copy.name);
         let withheld = changed(&self.withheld, &before.withheld).into_iter().map(|version| &version.name);
         let pins = changed(&self.outdated_pins, &before.outdated_pins).into_iter();
-        let pins = pins.chain(changed(&self.station_pins, &before.station_pins)).map(|id| &id.name);
-        copies.chain(withheld).chain(pins).cloned().collect()
+        let pins = pins.chain(changed(&self.station_pins, &before.station_pins));
+        let others = pins.chain(changed(&self.withdrawn, &before.withdrawn)).map(|id| &id.name);
+        copies.chain(withheld).chain(others).cloned().collect()
     }
 }
 
@@ -108,6 +114,12 @@ impl VersionFiles {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.stamps.bytes()
+    }
+
+    /// Whether no file has changed since the version was listed. Reads the disk.
+    #[must_use]
+    pub fn are_current(&self) -> bool {
+        self.stamps.are_current()
     }
 
     /// Returns the version's files, including the external weights of a single-file model, whose names only the graph

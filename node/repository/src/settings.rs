@@ -52,6 +52,10 @@ pub struct Settings {
     pub rollout: RolloutSteps,
     /// How far a new version's NOK share may differ from the previous version's.
     pub rollout_nok_difference: Option<NokDifference>,
+    /// Whether a node that loads on demand loads it at once, and never evicts it.
+    pub keep_loaded: Option<bool>,
+    /// How long such a node keeps it loaded without a request.
+    pub idle_timeout: Option<Span>,
     /// Sessions and threads.
     pub instances: Instances,
     /// Dynamic batching.

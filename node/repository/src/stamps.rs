@@ -79,7 +79,7 @@ impl Stamps {
     }
 
     /// Returns the paths of the stamped files.
-    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
         self.0.keys().map(PathBuf::as_path)
     }
 
@@ -92,6 +92,17 @@ impl Stamps {
             hash.update(&bytes.to_le_bytes());
         }
         hash.finish()
+    }
+
+    /// Whether no file has changed since it was stamped. Reads the disk.
+    pub fn are_current(&self) -> bool {
+        self.0.iter().all(|(path, stamp)| {
+            // A link that leads out of the repository was stamped itself.
+            [fs::metadata(path), fs::symlink_metadata(path)]
+                .iter()
+                .flatten()
+                .any(|now| Stamp::of(now) == *stamp)
+        })
     }
 
     /// The size of all files together.

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lineside_node_repository::{VersionId, clipped};
-use lineside_node_runtime::backend::MESSAGE_CHARS_MAX;
+use lineside_node_repository::{VersionId, WITHDRAWN, clipped};
+use lineside_node_runtime::backend::{MESSAGE_CHARS_MAX, guarded};
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, Fault, FaultCode, ModelInfo, ModelName, ModelParams, ModelState, ModelVersion,
     ModelsResult, PayloadBuilder, shorten_models,
@@ -25,7 +25,7 @@ const UNLOADED: &str = "unloaded on request; load it again to serve it";
 pub fn is_by_order(reason: &str) -> bool {
     // Several reasons are joined by semicolons, and another one may be a failure.
     let is_removed = reason.contains(lineside_node_repository::REMOVED) && !reason.contains("; ");
-    is_removed || [NOT_REQUESTED, UNLOADED, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
+    is_removed || [NOT_REQUESTED, UNLOADED, WITHDRAWN, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
 }
 
 impl Loader {
@@ -58,6 +58,12 @@ impl Loader {
             present.keys().copied().filter(|version| is_of(params, name, *version)).collect();
         if requested.is_empty() {
             return Err(self.not_in_repository(params));
+        }
+        let open = |version: &ModelVersion| self.known.get(name)?.get(version)?.open_file.as_ref();
+        if let Some(file) = requested.iter().find_map(open) {
+            let text =
+                format!("{} is open for writing: load it once its writer has closed it", file.display());
+            return Err(Fault::new(FaultCode::ModelUnavailable, text));
         }
         for version in &requested {
             let known = self.known_of(name, *version);
@@ -129,17 +135,17 @@ impl Loader {
     }
 
     fn load_for_calls(&mut self, id: &VersionId) {
-        let pending_loads = self.context.pending_loads.clone();
-        if pending_loads.as_ref().is_some_and(|pending_loads| !pending_loads.waits_for(id)) {
+        let Some(pending_loads) = self.context.pending_loads.clone() else { return };
+        let Some(is_optional) = pending_loads.is_load_optional(id) else {
             return debug!(model = %id.name, version = %id.version, "not loaded: no request is waiting for it");
-        }
-        let outcome = self.load_one(id).map_err(|reason| {
+        };
+        self.is_load_optional = is_optional;
+        let outcome = guarded(|| self.load_one(id)).flatten().map_err(|reason| {
             let text = format!("{} version {} could not be loaded: {reason}", id.name, id.version);
             Fault::new(FaultCode::ModelUnavailable, clipped(&text, MESSAGE_CHARS_MAX))
         });
-        if let Some(pending_loads) = pending_loads {
-            pending_loads.done(id, outcome.as_ref().copied());
-        }
+        self.is_load_optional = false;
+        pending_loads.done(id, outcome.as_ref().copied(), is_optional);
     }
 
     fn load_one(&mut self, id: &VersionId) -> Result<(), String> {

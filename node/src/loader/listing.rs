@@ -10,7 +10,7 @@ use lineside_wire::{ModelName, ModelState, ModelVersion};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::Loader;
+use super::{Loader, open_files};
 use crate::{loaded_models::IdleVersions, reload::KnownVersion};
 
 pub(super) const ON_DEMAND: &str = "loads at the first request";
@@ -114,6 +114,9 @@ impl Loader {
                 self.known.get(name).and_then(|known| known.get(version)).cloned().unwrap_or_default();
             match known {
                 _ if to_load.contains(version) => {}
+                KnownVersion { open_file: Some(file), loaded: None, .. } => {
+                    loaded_models.set_inactive(&id, ModelState::Loading, Some(&open_files::reason(&file)));
+                }
                 KnownVersion { loaded: Some(loaded), .. } => {
                     if loaded == *stamps && loaded_models.find(name, Some(*version)).is_ok() {
                         loaded_models.note(&id, None);
@@ -146,14 +149,12 @@ impl Loader {
                 _ => drop(loaded_models.set_inactive(&id, ModelState::Unavailable, Some(NOT_REQUESTED))),
             }
         }
-        let Some(known) = self.known.get_mut(name) else { return loaded_models.forget(name, &unlisted) };
+        let known = self.known.entry(name.clone()).or_default();
         known.retain(|version, known| {
-            let is_there = present.contains_key(version);
-            if !is_there && known.loaded.is_none() {
-                unlisted.push(*version);
-            }
-            known.loaded.is_some() || (is_there && !known.is_empty())
+            known.loaded.is_some() || (present.contains_key(version) && !known.is_empty())
         });
+        let is_gone = |version: &ModelVersion| !present.contains_key(version) && !known.contains_key(version);
+        unlisted.extend(loaded_models.numbers(name).into_iter().filter(is_gone));
         if known.is_empty() {
             self.known.remove(name);
         }
@@ -168,7 +169,7 @@ impl Loader {
             let known = self.known.get(name).and_then(|known| known.get(version));
             match known {
                 Some(KnownVersion { loaded: Some(loaded), .. }) => loaded == *stamps,
-                Some(KnownVersion { failed: None, unloaded: None, .. }) | None => {
+                Some(KnownVersion { failed: None, unloaded: None, open_file: None, .. }) | None => {
                     self.context.pending_loads.is_some() && chosen.contains(version)
                 }
                 Some(_) => false,

@@ -183,8 +183,12 @@ impl Loader {
     }
 
     /// The versions that must stay loaded, because a pipeline is using them or is about to.
-    pub(super) fn steps_in_use(&self, models: &[Arc<Model>], stays: &VersionId) -> BTreeSet<VersionId> {
-        let busy = models.iter().filter(|model| model.id == *stays || !model.queue.is_idle());
+    pub(super) fn steps_in_use(
+        &self,
+        models: &[Arc<Model>],
+        stays: Option<&VersionId>,
+    ) -> BTreeSet<VersionId> {
+        let busy = models.iter().filter(|model| Some(&model.id) == stays || model.is_needed());
         let steps = busy.filter_map(|model| model.pipeline.as_ref()).flat_map(|bound| &bound.stable.steps);
         let reserved = models.iter().filter(|model| self.pipelines.reserved.contains(&model.id.name));
         steps.map(|step| &step.model).chain(reserved).map(|model| model.id.clone()).collect()

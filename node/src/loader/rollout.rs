@@ -7,13 +7,23 @@ use lineside_node_repository::{
     digest::Sha256,
     settings::{Settings, Versions},
 };
-use lineside_wire::{ModelName, ModelVersion, RolloutState};
+use lineside_wire::{ModelName, ModelState, ModelVersion, RolloutState};
 
 use super::{Loader, LoaderContext, is_by_order};
 use crate::{
     model::Model,
+    reload::LoadTrigger,
     rollout::{ABORTED, KnownRollout, NewRollout, Rollouts, verdicts::VerdictLabels},
 };
+
+/// The most skipped versions that one load marks as superseded. No lower version is ever a fallback.
+const SUPERSEDED_MAX: usize = 64;
+
+/// Whether a version's settings ask for a canary.
+fn wants_canary(scan: &Scan, id: &VersionId) -> bool {
+    !matches!(scan.policy(&id.name), Some(Versions::Only(_)))
+        && scan.settings(id).is_some_and(|settings| !settings.rollout.as_slice().is_empty())
+}
 
 /// Identifies a model with these settings on every node.
 fn content_hash(model: &Model, settings: &Settings) -> String {
@@ -51,11 +61,60 @@ impl Loader {
         }
     }
 
+    /// If the highest version has yet to have its canary, has the version that last served loaded before it. Returns
+    /// the canary's version.
+    pub(super) fn request_baseline(&mut self, scan: &Scan, name: &ModelName) -> Option<ModelVersion> {
+        let (served, present) = (self.context.served.get(name)?, scan.of(name));
+        let planner = self.planner(&present, scan, name);
+        let version = planner.chosen().last().copied().filter(|version| served < *version)?;
+        let baseline =
+            present.range(..=served).map(|(version, _)| *version).rfind(|it| !planner.is_bad(*it))?;
+        let known = |version| planner.known.get(&version).cloned().unwrap_or_default();
+        let (old, new, id) = (known(baseline), known(version), VersionId { name: name.clone(), version });
+        let is_explicit = planner.trigger == LoadTrigger::Requested;
+        let is_started = new.loaded.is_some() || new.unloaded.is_some() || (is_explicit && !new.requested);
+        // An operator who has unloaded the baseline wants the new version to take over.
+        if is_started || old.unloaded.is_some() || !wants_canary(scan, &id) {
+            return None;
+        }
+        if self.context.loaded_models.find(name, None).is_err() {
+            let old = self.known_of(name, baseline);
+            (old.kept, old.requested) = (true, old.loaded.is_none());
+            self.context.loaded_models.prefer(name, Some(baseline));
+        }
+        self.known_of(name, version).requested = true;
+        Some(version)
+    }
+
+    /// Remembers a model's default version. A `canary` that has not loaded is listed as on demand, but has not served.
+    pub(super) fn record_served(&mut self, name: &ModelName, canary: Option<ModelVersion>) {
+        let Ok(default) = self.context.loaded_models.get(name, None) else { return };
+        if default.state == ModelState::Ready || (default.takes_requests() && canary != Some(default.version))
+        {
+            self.context.served.set(name, default.version);
+        }
+    }
+
+    /// Fails the canaries between the version that last served and a newer one, which came before they had started.
+    fn supersede_skipped(&mut self, scan: &mut Scan, newer: &VersionId) {
+        let Some(from) = self.context.served.get(&newer.name) else { return };
+        let skipped = scan.of(&newer.name).into_keys().rev().filter(|it| from < *it && *it < newer.version);
+        for version in skipped.take(SUPERSEDED_MAX) {
+            let id = VersionId { name: newer.name.clone(), version };
+            scan.look_at(&id.name, [version]);
+            if let Some(stamps) = scan.stamps(&id).filter(|_| wants_canary(scan, &id))
+                && self.context.rollouts.supersede_unstarted(&id, from, stamps.digest())
+            {
+                self.known_of(&id.name, version).rolled_back = Some(stamps.clone());
+            }
+        }
+    }
+
     /// Starts a rollout for a version that is about to serve, if its settings configure one. Returns the versions to
     /// retire, or the reason if this content has failed as a canary before.
     pub(super) fn begin_rollout(
         &mut self,
-        scan: &Scan,
+        scan: &mut Scan,
         id: &VersionId,
         model: &Model,
         stamps: &Stamps,
@@ -80,6 +139,9 @@ impl Loader {
             let canary = VersionId { name: superseded.name, version: superseded.version };
             self.known_of(&id.name, canary.version).rolled_back = scan.stamps(&canary).cloned();
         }
+        if can {
+            self.supersede_skipped(scan, id);
+        }
         // The baseline of an earlier canary, also of one that was decided while this node was away.
         let older = self.known.get_mut(&id.name).into_iter().flat_map(|known| known.range_mut(..id.version));
         if rollouts.running(&id.name).is_none_or(|running| running.id.version <= id.version) {
@@ -92,7 +154,7 @@ impl Loader {
                 loaded_models.prefer(&id.name, Some(from));
                 let stable = loaded_models.find(&id.name, Some(from)).map(|old| VerdictLabels::of(&old.info));
                 let labels = [stable.unwrap_or_default(), VerdictLabels::of(&model.info)];
-                let nok = model.settings.rollout_nok_difference.map(|limit| (limit, labels));
+                let nok = (!labels[1].is_empty()).then_some((model.settings.rollout_nok_difference, labels));
                 let mut plain = Settings::clone(&model.settings);
                 (plain.rollout, plain.rollout_nok_difference) = Default::default();
                 let plain_content = content_hash(model, &plain);
@@ -101,7 +163,9 @@ impl Loader {
             }
             None => {
                 // The version takes over at once, even from a canary.
-                if rollouts.running(&id.name).is_some_and(|running| running.id.version <= id.version) {
+                if rollouts.running(&id.name).is_none_or(|running| running.id.version <= id.version)
+                    && !self.known_of(&id.name, id.version).kept
+                {
                     rollouts.remove(&id.name);
                     loaded_models.prefer(&id.name, None);
                 }
@@ -143,6 +207,7 @@ impl Loader {
             if running.as_ref().is_some_and(is_last) {
                 rollouts.remove(name);
                 self.context.loaded_models.prefer(name, None);
+                self.record_served(name, None);
             }
         }
         self.list_idle_versions(&scan);

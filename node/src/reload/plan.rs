@@ -3,7 +3,10 @@
 //! Pure. The loader gets a model's next step, executes it, and records the outcome in [`KnownVersion`]. A failed step
 //! thus changes the following ones without any replanning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use lineside_node_repository::{
     policy::{candidates, chosen, falls_back},
@@ -30,14 +33,17 @@ pub(crate) struct KnownVersion<S> {
     pub(crate) requested: bool,
     /// Whether the load hit the node's version limit. It is retried at the next scan.
     pub(crate) over_limit: bool,
+    /// A file that is open for writing. The next scan checks again.
+    pub(crate) open_file: Option<PathBuf>,
 }
 
 impl<S> KnownVersion<S> {
     /// Returns whether there is no state, as for a version that is stored but does not serve.
     pub(crate) const fn is_empty(&self) -> bool {
-        let Self { loaded, failed, unloaded, rolled_back, pinned, kept, requested, over_limit } = self;
+        let Self { loaded, failed, unloaded, rolled_back, pinned, kept, requested, over_limit, open_file } =
+            self;
         let has_files = loaded.is_some() || failed.is_some() || unloaded.is_some() || rolled_back.is_some();
-        !has_files && !*pinned && !*kept && !*requested && !*over_limit
+        !has_files && !*pinned && !*kept && !*requested && !*over_limit && open_file.is_none()
     }
 }
 
@@ -52,6 +58,7 @@ impl<S> Default for KnownVersion<S> {
             kept: false,
             requested: false,
             over_limit: false,
+            open_file: None,
         }
     }
 }
@@ -79,6 +86,8 @@ pub(crate) struct Planner<'a, S> {
     pub(crate) step_pins: &'a [ModelVersion],
     /// The versions of a pipeline that failed because of their steps' models.
     pub(crate) unbound: Vec<ModelVersion>,
+    /// The versions that stop serving even if their replacement cannot be loaded.
+    pub(crate) withdrawn: Vec<ModelVersion>,
     pub(crate) trigger: LoadTrigger,
 }
 
@@ -146,14 +155,21 @@ impl<S: PartialEq> Planner<'_, S> {
     /// Returns the versions that currently need loading.
     pub(crate) fn to_load(&self) -> Vec<ModelVersion> {
         let chosen = self.chosen();
-        let (_, retire) = self.loaded(&chosen);
-        chosen.into_iter().filter(|version| self.must_load(*version, &retire)).collect()
+        let (stay, retire) = self.loaded(&chosen);
+        // Withdrawing the version that serves is an operator's request for its replacement.
+        let is_rollback = stay.is_empty() && retire.iter().any(|version| self.withdrawn.contains(version));
+        let trigger = if is_rollback && self.trigger == LoadTrigger::Requested {
+            LoadTrigger::Used
+        } else {
+            self.trigger
+        };
+        chosen.into_iter().filter(|version| self.must_load(*version, &retire, trigger)).collect()
     }
 
     /// Returns the next step, or `None` if the model is in its desired state.
     pub(crate) fn next(&self) -> Option<Step> {
         let chosen = self.chosen();
-        let (stay, retire) = self.loaded(&chosen);
+        let (stay, mut retire) = self.loaded(&chosen);
         let to_load = self.to_load();
         let kept = to_load.iter().find(|version| self.is(**version, |known| known.kept));
         match to_load[..] {
@@ -172,7 +188,8 @@ impl<S: PartialEq> Planner<'_, S> {
                 let own = self.chosen_without_pins();
                 let nothing_else =
                     !stay.iter().any(|version| own.contains(version)) && own.iter().any(is_to_come);
-                (!nothing_else).then_some(Step::Retire(retire))
+                retire.retain(|version| !nothing_else || self.withdrawn.contains(version));
+                (!retire.is_empty()).then_some(Step::Retire(retire))
             }
         }
     }
@@ -187,9 +204,10 @@ impl<S: PartialEq> Planner<'_, S> {
         self.known.get(&version).is_some_and(holds)
     }
 
-    /// Returns whether `version` has failed or is rolled back.
-    fn is_bad(&self, version: ModelVersion) -> bool {
-        self.has_failed(version) || self.rolled_back(version)
+    /// Returns whether `version` has failed, is rolled back, or is still being written.
+    pub(crate) fn is_bad(&self, version: ModelVersion) -> bool {
+        let is_incomplete = self.is(version, |known| known.open_file.is_some() && known.loaded.is_none());
+        self.has_failed(version) || self.rolled_back(version) || is_incomplete
     }
 
     /// Returns whether the current files of `version` failed to load, and no earlier load serves.
@@ -207,10 +225,10 @@ impl<S: PartialEq> Planner<'_, S> {
         self.is(version, was_worse)
     }
 
-    fn must_load(&self, version: ModelVersion, retire: &[ModelVersion]) -> bool {
+    fn must_load(&self, version: ModelVersion, retire: &[ModelVersion], trigger: LoadTrigger) -> bool {
         let now = self.present.get(&version);
         let Some(known) = self.known.get(&version) else {
-            return match self.trigger {
+            return match trigger {
                 LoadTrigger::Present => true,
                 LoadTrigger::Used => !retire.is_empty(),
                 LoadTrigger::Requested => false,
@@ -218,12 +236,12 @@ impl<S: PartialEq> Planner<'_, S> {
         };
         let is_new = !self.rolled_back(version)
             && [&known.loaded, &known.failed, &known.unloaded].iter().all(|then| then.as_ref() != now);
-        let is_due = match self.trigger {
+        let is_due = match trigger {
             LoadTrigger::Present => true,
             LoadTrigger::Used => known.loaded.is_some() || !retire.is_empty(),
             LoadTrigger::Requested => false,
         };
-        !known.over_limit && (known.requested || (is_new && is_due))
+        !known.over_limit && known.open_file.is_none() && (known.requested || (is_new && is_due))
     }
 }
 
@@ -243,6 +261,7 @@ mod tests {
         known: BTreeMap<ModelVersion, KnownVersion<u8>>,
         policy: Option<Versions>,
         trigger: LoadTrigger,
+        withdrawn: Vec<ModelVersion>,
         /// Whether any version was serving after each step.
         served: Vec<bool>,
     }
@@ -255,6 +274,7 @@ mod tests {
                 known: BTreeMap::new(),
                 policy: Some(policy),
                 trigger: LoadTrigger::Present,
+                withdrawn: Vec::new(),
                 served: Vec::new(),
             };
             fixture.settle();
@@ -269,6 +289,7 @@ mod tests {
                 known,
                 step_pins: &[],
                 unbound: Vec::new(),
+                withdrawn: self.withdrawn.clone(),
                 trigger: *trigger,
             }
             .next()
@@ -440,12 +461,32 @@ mod tests {
     fn a_pinned_version_is_not_the_default_while_its_successor_is_on_other_nodes() {
         let (fixture, one) = (Fixture::with(&[(1, 0)], LATEST), [ModelVersion(1)]);
         let (present, known, trigger) = (&fixture.present, &fixture.known, fixture.trigger);
-        let here =
-            Planner { present, policy: Some(&LATEST), known, step_pins: &one, unbound: Vec::new(), trigger };
+        let here = Planner {
+            present,
+            policy: Some(&LATEST),
+            known,
+            step_pins: &one,
+            unbound: Vec::new(),
+            withdrawn: Vec::new(),
+            trigger,
+        };
         assert_eq!(Planner { known: &BTreeMap::new(), ..here.clone() }.pin_only(&[], &one), one);
         assert_eq!(here.pin_only(&one, &one), one);
         assert_eq!(here.pin_only(&[], &one), [], "it was the default before");
         assert_eq!(here.pin_only(&one, &[]), []);
+    }
+
+    #[test]
+    fn a_withdrawn_version_serves_until_its_replacement_has_loaded_or_failed() {
+        for trigger in [LoadTrigger::Present, LoadTrigger::Used, LoadTrigger::Requested] {
+            for (files, loaded) in [(2, vec![(1, 2)]), (3, Vec::new())] {
+                let mut fixture = Fixture::with(&[(1, files), (2, 4)], LATEST);
+                fixture.present.remove(&ModelVersion(2));
+                (fixture.trigger, fixture.withdrawn) = (trigger, vec![ModelVersion(2)]);
+                fixture.settle();
+                assert_eq!((fixture.loaded(), fixture.served[1]), (loaded, true), "{trigger:?}");
+            }
+        }
     }
 
     fn policies() -> impl Strategy<Value = Option<Versions>> {
@@ -478,7 +519,7 @@ mod tests {
                 prop_assert_eq!(fixture.next(), None);
                 // If the model was meant to keep serving, some version served after every step.
                 let Fixture { present, known, policy, trigger, .. } = &fixture;
-                let chosen = Planner { present, policy: policy.as_ref(), known, step_pins: &[], unbound: Vec::new(), trigger: *trigger }.chosen();
+                let chosen = Planner { present, policy: policy.as_ref(), known, step_pins: &[], unbound: Vec::new(), withdrawn: Vec::new(), trigger: *trigger }.chosen();
                 let serves = chosen.iter().any(|version| fixture.known.get(version).is_some_and(|known| known.loaded.is_some()));
                 if !had.is_empty() && keeps && serves {
                     prop_assert!(fixture.served.iter().all(|serves| *serves), "{:?}", fixture.served);

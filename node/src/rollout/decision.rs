@@ -13,7 +13,7 @@ use std::time::Duration;
 use lineside_node_repository::settings::{NokDifference, RolloutShare, RolloutStep, RolloutSteps};
 use tokio::time::Instant;
 
-use super::nok_share::{Comparison, VerdictCounts};
+use super::nok_share::{Comparison, Fall, VerdictCounts};
 
 /// A rollback needs this many failures, and at least one per [`CALLS_PER_FAILURE`] calls: even a model that serves for
 /// years fails occasionally.
@@ -110,6 +110,12 @@ pub(crate) struct Rollout {
     fault: String,
     /// The verdicts of the current step, if the settings limit their difference.
     nok: Option<Comparison>,
+    /// The verdicts of all steps, if the model gives verdicts and the settings state no limit.
+    nok_fall: Option<Fall>,
+    /// Whether the cluster has withdrawn the new version, which then gets no calls.
+    pub(super) is_withdrawn: bool,
+    /// Whether the first step waits for a replay of the known bad parts.
+    is_held: bool,
 }
 
 impl Rollout {
@@ -127,12 +133,23 @@ impl Rollout {
             failures: 0,
             fault: String::new(),
             nok: None,
+            nok_fall: None,
+            is_withdrawn: false,
+            is_held: false,
         }
     }
 
-    /// Also compares the NOK shares, if there is a limit.
-    pub(crate) fn with_nok_limit(self, limit: Option<NokDifference>) -> Self {
-        Self { nok: limit.map(Comparison::new), ..self }
+    /// Also compares the NOK shares, if the model gives verdicts: by the limit in its settings, or else for a fall.
+    pub(crate) fn with_verdicts(self, limit: Option<Option<NokDifference>>) -> Self {
+        Self {
+            nok: limit.flatten().map(Comparison::new),
+            nok_fall: (limit == Some(None)).then(Fall::default),
+            ..self
+        }
+    }
+
+    pub(crate) fn set_held(&mut self, is_held: bool) {
+        self.is_held = is_held;
     }
 
     /// Returns the current step, or `None` while waiting for other nodes.
@@ -142,12 +159,12 @@ impl Rollout {
 
     /// Which version the next call goes to.
     pub(crate) fn route(&mut self) -> Route {
-        match self.step().map(|step| step.share) {
+        match self.step().map(|step| step.share).filter(|_| !self.is_withdrawn) {
             None => Route::Stable,
             Some(RolloutShare::Shadow) => Route::Both,
             // Every second call could be from one camera, or one cavity of a mould. Multiples of the golden ratio have
             // no period, and still spread evenly.
-            Some(RolloutShare::Percent(percent)) if self.nok.is_some() => {
+            Some(RolloutShare::Percent(percent)) if self.nok.is_some() || self.nok_fall.is_some() => {
                 self.calls += 1;
                 let is_due =
                     self.calls.wrapping_mul(GOLDEN_RATIO) / (u64::MAX / 100 + 1) < u64::from(percent);
@@ -178,6 +195,13 @@ impl Rollout {
     }
 
     pub(crate) fn record_verdicts(&mut self, side: Side, counts: VerdictCounts) {
+        let has_both = self.step().is_some_and(|step| step.share.has_both());
+        match (&mut self.nok_fall, side) {
+            (Some(fall), Side::Stable) if has_both => fall.stable += counts,
+            (Some(fall), Side::Candidate) if has_both => fall.beside += counts,
+            (Some(fall), Side::Candidate) => fall.alone += counts,
+            (Some(_) | None, _) => {}
+        }
         match (&mut self.nok, side) {
             (Some(nok), Side::Stable) => nok.stable += counts,
             (Some(nok), Side::Candidate) => nok.candidate += counts,
@@ -222,6 +246,7 @@ impl Rollout {
     pub(crate) fn waits_for(&self, now: Instant) -> Option<String> {
         let Some((_, begun)) = self.at else {
             return Some(match self.lacking.as_deref() {
+                _ if self.is_held => "it is being tried on the known bad parts".to_owned(),
                 None | Some([]) => "waiting for other nodes to load this version".to_owned(),
                 Some(lacking) => format!("{} still {} to load it", lacking.join(", "), have(lacking.len())),
             });
@@ -246,7 +271,7 @@ impl Rollout {
     pub(crate) fn poll(&mut self, now: Instant) -> Option<Decision> {
         let Some((at, begun)) = self.at else {
             let is_everywhere = self.lacking.as_ref().is_some_and(Vec::is_empty);
-            if is_everywhere || self.begun + PEER_LOAD_TIMEOUT <= now {
+            if !self.is_held && (is_everywhere || self.begun + PEER_LOAD_TIMEOUT <= now) {
                 self.enter(0, now);
             }
             return None;
@@ -291,7 +316,8 @@ impl Rollout {
         if most < lost as f64 {
             return Some(format!("{lost} of {calls} calls timed out"));
         }
-        if let Some(reason) = self.comparison().and_then(Comparison::excess) {
+        let fall = || self.nok_fall.as_ref()?.excess();
+        if let Some(reason) = self.comparison().and_then(Comparison::excess).or_else(fall) {
             return Some(reason);
         }
         let (before, now) = (self.stable.median()?, self.candidate.median()?);

@@ -2,6 +2,8 @@
 //!
 //! The new version is rolled back when the shares differ by more than the limit, and a G-test rules out chance. It
 //! advances when the confidence interval of the difference lies within the limit. Anything in between needs more parts.
+//!
+//! Without a limit, it is rolled back only if its share falls below half of the old one, and never waits for more parts.
 
 use std::ops::AddAssign;
 
@@ -33,6 +35,29 @@ pub(super) struct Comparison {
     pub(super) candidate: VerdictCounts,
 }
 
+/// The verdicts of both versions in all steps.
+#[derive(Debug, Default)]
+pub(super) struct Fall {
+    pub(super) stable: VerdictCounts,
+    /// The new version's, in the steps that both versions get parts in.
+    pub(super) beside: VerdictCounts,
+    /// The new version's, in a step that gives it all parts.
+    pub(super) alone: VerdictCounts,
+}
+
+impl Fall {
+    /// The reason for a rollback, if there is one.
+    pub(super) fn excess(&self) -> Option<String> {
+        let (stable, mut all) = (self.stable, self.beside);
+        all += self.alone;
+        // Later parts may be of a better lot, so they only confirm a fall on the same parts.
+        let has_fallen = [self.beside, all].iter().all(|new| 2.0 * new.share() < stable.share());
+        let is_certain =
+            stable.all.min(all.all) >= ROLLBACK_VERDICTS_MIN && evidence(stable, all) >= EVIDENCE_MIN;
+        (has_fallen && is_certain).then(|| format!("only {}", shares(stable, all)))
+    }
+}
+
 impl Comparison {
     pub(super) fn new(limit: NokDifference) -> Self {
         Self { limit, stable: VerdictCounts::default(), candidate: VerdictCounts::default() }
@@ -42,8 +67,10 @@ impl Comparison {
     pub(super) fn excess(&self) -> Option<String> {
         let differs = self.verdicts() >= ROLLBACK_VERDICTS_MIN
             && (self.candidate.share() - self.stable.share()).abs() > self.limit.share()
-            && self.evidence() >= EVIDENCE_MIN;
-        differs.then(|| format!("{}, and rollout_nok_difference is {}", self.shares(), self.limit))
+            && evidence(self.stable, self.candidate) >= EVIDENCE_MIN;
+        differs.then(|| {
+            format!("{}, and rollout_nok_difference is {}", shares(self.stable, self.candidate), self.limit)
+        })
     }
 
     /// Whether the shares are shown to differ by no more than the limit.
@@ -66,25 +93,25 @@ impl Comparison {
                 "each version needs {VERDICTS_MIN} verdicts: it has {new}, the previous one {old}"
             ));
         }
-        (!self.is_within_limit()).then(|| format!("more verdicts are needed: {}", self.shares()))
+        (!self.is_within_limit())
+            .then(|| format!("more verdicts are needed: {}", shares(self.stable, self.candidate)))
     }
 
     fn verdicts(&self) -> u64 {
         self.stable.all.min(self.candidate.all)
     }
+}
 
-    fn shares(&self) -> String {
-        let [new, old] = [self.candidate, self.stable]
-            .map(|counts| format!("{:.1} % of {}", counts.share() * 100.0, counts.all));
-        format!("{new} parts are NOK, against {old} with the previous version")
-    }
+fn shares(old: VerdictCounts, new: VerdictCounts) -> String {
+    let [new, old] = [new, old].map(|counts| format!("{:.1} % of {}", counts.share() * 100.0, counts.all));
+    format!("{new} parts are NOK, against {old} with the previous version")
+}
 
-    /// The log-likelihood ratio of two shares against a common one, which is half the G statistic.
-    fn evidence(&self) -> f64 {
-        let mut both = self.stable;
-        both += self.candidate;
-        self.stable.log_likelihood() + self.candidate.log_likelihood() - both.log_likelihood()
-    }
+/// The log-likelihood ratio of two shares against a common one, which is half the G statistic.
+fn evidence(old: VerdictCounts, new: VerdictCounts) -> f64 {
+    let mut both = old;
+    both += new;
+    old.log_likelihood() + new.log_likelihood() - both.log_likelihood()
 }
 
 impl VerdictCounts {
@@ -120,10 +147,18 @@ mod tests {
     }
 
     /// Ten parts a second through a rollout with a limit of 5 %. Returns the decision and the part count.
-    fn run(steps: &str, mut is_nok: impl FnMut(Side, u64) -> bool) -> (Decision, u64) {
+    fn run(steps: &str, is_nok: impl FnMut(Side, u64) -> bool) -> (Decision, u64) {
+        run_with(Some(limit()), steps, is_nok)
+    }
+
+    fn run_with(
+        limit: Option<NokDifference>,
+        steps: &str,
+        mut is_nok: impl FnMut(Side, u64) -> bool,
+    ) -> (Decision, u64) {
         let begun = Instant::now();
         let steps = serde_json::from_value(steps.into()).unwrap();
-        let mut rollout = Rollout::new(&steps, Some(Vec::new()), begun).with_nok_limit(Some(limit()));
+        let mut rollout = Rollout::new(&steps, Some(Vec::new()), begun).with_verdicts(Some(limit));
         for part in 0..1_000_000 {
             if let Some(verdict) = rollout.poll(begun + Duration::from_millis(part * 100)) {
                 return (verdict, part);
@@ -145,7 +180,7 @@ mod tests {
     fn evidence_equals_that_of_scipy() {
         // chi2_contingency([[5, 95], [30, 170]], correction=False, lambda_="log-likelihood").statistic / 2
         let (stable, candidate) = (VerdictCounts { all: 100, nok: 5 }, VerdictCounts { all: 200, nok: 30 });
-        assert!((Comparison { limit: limit(), stable, candidate }.evidence() - 3.675_814_462).abs() < 1e-6);
+        assert!((evidence(stable, candidate) - 3.675_814_462).abs() < 1e-6);
     }
 
     #[test]
@@ -158,6 +193,30 @@ mod tests {
                 assert_ne!(run_seeded(old, new, seed), Decision::Promote, "{old} to {new}, seed {seed}");
             }
         }
+    }
+
+    #[test]
+    fn without_a_limit_only_a_large_fall_fails() {
+        let promoted = [(0.0, 0.0), (0.02, 0.02), (0.2, 0.2), (0.2, 0.16), (0.02, 0.3)].map(|it| (it, true));
+        for seed in lineside_testing::seeds(50) {
+            for ((old, new), is_promoted) in
+                promoted.into_iter().chain([((0.2, 0.0), false), ((0.5, 0.05), false)])
+            {
+                let mut rng = StdRng::seed_from_u64(seed);
+                let is_nok = |side, _| rng.random_bool(if side == Side::Stable { old } else { new });
+                let (decision, _) = run_with(None, "10%, 100%", is_nok);
+                assert_eq!(
+                    decision == Decision::Promote,
+                    is_promoted,
+                    "{old} to {new}, seed {seed}: {decision:?}"
+                );
+            }
+        }
+        // A good lot comes when the new version has all parts.
+        assert_eq!(
+            run_with(None, "50% 1m, 100% 1m", |_, part| part < 600 && part % 3 == 0).0,
+            Decision::Promote
+        );
     }
 
     #[test]

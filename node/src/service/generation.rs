@@ -25,19 +25,28 @@ impl NodeState {
     /// Handles a `generate_text` call.
     pub(crate) fn generate(self: &Arc<Self>, call: Incoming) -> Served {
         let params = self.check_accepting().and_then(|()| decode_part::<GenerateParams>(&call.params));
-        let begun = params.and_then(|params| {
-            // A resumed generation continues on the version that started it, regardless of the default here.
-            let begun = params.begun.as_deref().filter(|_| params.version.is_none());
-            let same = begun.and_then(|begun| {
-                let mut all = self.loaded_models.serving().into_iter();
-                all.find(|model| model.id.name == params.model && is_revised(model, &begun.files).is_some())
-            });
-            let model = same.map_or_else(|| self.loaded_models.find(&params.model, params.version), Ok)?;
-            let generation = begin(&model, params, &call, &self.texts)?;
-            Ok((model, generation))
+        let params = match params {
+            Ok(params) => params,
+            Err(fault) => {
+                self.reject(call.reply, &fault);
+                return Served::Done;
+            }
+        };
+        // A resumed generation continues on the version that started it, regardless of the default here.
+        let begun = params.begun.as_deref().filter(|_| params.version.is_none());
+        let same = begun.and_then(|begun| {
+            let mut all = self.loaded_models.serving().into_iter();
+            all.find(|model| model.id.name == params.model && is_revised(model, &begun.files).is_some())
         });
-        match begun {
-            Ok((model, generation)) => self.send(model, generation, call),
+        let version = same.map(|model| model.id.version).or(params.version);
+        let model = match self.loaded_models.for_call(&params.model, version) {
+            Ok(model) => model,
+            Err(fault) => {
+                return self.serve_after_load(call, (&params.model, version), &fault, Self::generate);
+            }
+        };
+        match begin(&model, params, &call, &self.texts) {
+            Ok(generation) => self.send(model, generation, call),
             Err(fault) => {
                 self.reject(call.reply, &fault);
                 Served::Done

@@ -91,7 +91,7 @@ impl NodeState {
         let Some(rollout) = rollout.filter(|_| params.version.is_none()) else {
             return self.infer_with(model, params, call);
         };
-        let candidate = self.loaded_models.find(&model.id.name, Some(rollout.id.version)).ok();
+        let candidate = self.loaded_models.for_call(&model.id.name, Some(rollout.id.version)).ok();
         let Some(candidate) = candidate.filter(|candidate| candidate.id != model.id) else {
             return self.infer_with(model, params, call);
         };
@@ -213,7 +213,7 @@ fn retry_on_stable(
     let node_state = same.node_state.upgrade();
     let VersionId { name, .. } = &rollout.id;
     let stable = node_state.and_then(|node_state| {
-        let stable = node_state.loaded_models.find(name, Some(rollout.from)).ok()?;
+        let stable = node_state.loaded_models.for_call(name, Some(rollout.from)).ok()?;
         Some((node_state, stable))
     });
     match stable {

@@ -1,16 +1,24 @@
 //! Serves `tokenize` to gateways.
 
+use std::sync::Arc;
+
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{Empty, Fault, FaultCode, ModelParams, PayloadBuilder, decode_part};
 
 use crate::service::NodeState;
 
 impl NodeState {
-    pub(crate) fn tokenize(&self, call: Incoming) -> Served {
-        let started = decode_part(&call.params).and_then(|ModelParams { model: name, version }| {
-            let model = self.loaded_models.find(&name, version)?;
+    pub(crate) fn tokenize(self: &Arc<Self>, call: Incoming) -> Served {
+        let found = match decode_part(&call.params) {
+            Ok(ModelParams { model, version }) => match self.loaded_models.for_call(&model, version) {
+                Err(fault) => return self.serve_after_load(call, (&model, version), &fault, Self::tokenize),
+                found => found,
+            },
+            Err(fault) => Err(fault),
+        };
+        let started = found.and_then(|model| {
             let no_tokenizer =
-                || Fault::new(FaultCode::InvalidParams, format!("{name} is not a language model"));
+                || Fault::new(FaultCode::InvalidParams, format!("{} is not a language model", model.id.name));
             model.generator.as_ref().ok_or_else(no_tokenizer)?.tokenize(call.payload.clone())
         });
         Served::Later(Box::pin(async move {

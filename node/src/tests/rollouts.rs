@@ -172,7 +172,9 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
     drop(first);
 
     // Simulate a node without rollout history.
-    fs::remove_file(workshop.models().join(".rollouts.json")).unwrap();
+    for file in [".rollouts.json", "served.json"] {
+        fs::remove_file(workshop.models().join(file)).unwrap();
+    }
     let second = start_node(&workshop).await;
     assert_eq!(listed(&second), [(2, READY)]);
     assert!(rollout_command(&second, None).await.rollouts.is_empty(), "it was compared with none");

@@ -44,6 +44,7 @@ pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeCo
         control: ModelControl::Explicit { load: None },
         on_demand: false,
         memory_max: None,
+        idle_timeout: None,
         trial: None,
         schema_trial: None,
         isolation: None,

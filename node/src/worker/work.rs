@@ -234,6 +234,7 @@ impl Work<'_> {
             node: self.resources.node,
             load: job.permit.finish(),
             queue_us: us(self.taken.saturating_duration_since(job.arrived)),
+            model_load_us: 0,
             run_us: us(ran.took),
             attempts: 1,
             batch: u32::try_from(ran.batch).unwrap_or(u32::MAX),

@@ -70,6 +70,11 @@ impl Change {
     pub fn is_confirmed(&self) -> bool {
         self.correction == Some(self.candidate.verdict)
     }
+
+    /// Whether the candidate passes a part that the serving version fails.
+    fn is_passed(&self) -> bool {
+        (self.serving.verdict, self.candidate.verdict) == (Verdict::Nok, Verdict::Ok)
+    }
 }
 
 impl Comparison {
@@ -129,6 +134,30 @@ impl Comparison {
         });
     }
 
+    /// The objection to a candidate that passes most of the parts that the serving version fails, or one of them that a
+    /// person confirmed as bad. Parts that were corrected to OK must have been left out.
+    pub fn passed_bad_parts(&self) -> Option<String> {
+        let Report { changes, serving, records_of, .. } = &self.report;
+        let passed = Vec::from_iter(changes.iter().filter(|change| change.is_passed()));
+        let ids =
+            |changes: &[&Change]| first(&Vec::from_iter(changes.iter().map(|change| change.id.to_string())));
+        let confirmed =
+            Vec::from_iter(passed.iter().copied().filter(|change| change.correction == Some(Verdict::Nok)));
+        if serving.nok < 2 * passed.len() {
+            let (count, all, version) = (passed.len(), serving.nok, &serving.name);
+            return Some(format!(
+                "it passes {count} of {all} recorded parts of {records_of} that {version} fails: {}",
+                ids(&passed)
+            ));
+        }
+        (!confirmed.is_empty()).then(|| {
+            format!(
+                "it passes recorded parts of {records_of} that a person confirmed as bad: {}",
+                ids(&confirmed)
+            )
+        })
+    }
+
     /// # Errors
     /// No image was compared, which must not look like "no change".
     pub fn report(self, more: bool, unreachable: Vec<String>) -> Result<Report, Error> {
@@ -169,10 +198,7 @@ impl Report {
 
     /// What speaks against the candidate: it passes parts that the serving version fails, and no correction agrees.
     pub fn objections(&self) -> Option<String> {
-        let passes = |change: &&Change| {
-            (change.serving.verdict, change.candidate.verdict) == (Verdict::Nok, Verdict::Ok)
-                && !change.is_confirmed()
-        };
+        let passes = |change: &&Change| change.is_passed() && !change.is_confirmed();
         let ids = Vec::from_iter(self.changes.iter().filter(passes).map(|change| change.id.to_string()));
         (!ids.is_empty())
             .then(|| format!("records of {} would change from NOK to OK: {}", self.records_of, first(&ids)))

@@ -1,8 +1,10 @@
 //! Runs one side of a comparison on a node of this process, which has no network.
 
-use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
-use lineside_node::{ClusterModels, ExecutionOverride, Inferred, ModelControl, Node, NodeConfig, Opening};
+use lineside_node::{
+    ClusterModels, ExecutionOverride, Inferred, LegacyModels, ModelControl, Node, NodeConfig, Opening,
+};
 use lineside_records::Verdict;
 use lineside_wire::{
     CallContext, Datatype, ExecutionInfo, InferParams, ModelName, ModelState, NodeId, Parameters,
@@ -30,6 +32,8 @@ pub struct Side {
     pub description: String,
     /// The files that it has from the serving version.
     pub inherited: Vec<String>,
+    /// The cluster's models that keep the scale of an earlier release.
+    pub legacy_models: Arc<LegacyModels>,
 }
 
 impl Side {
@@ -88,6 +92,7 @@ impl Runner {
             control: ModelControl::Explicit { load: None },
             on_demand: false,
             memory_max: None,
+            idle_timeout: None,
             trial: opening.trial.clone(),
             schema_trial: None,
             isolation: None,
@@ -95,7 +100,7 @@ impl Runner {
             cluster: ClusterModels::default(),
             rollouts: None,
             load_check: None,
-            legacy_models: std::sync::Arc::default(),
+            legacy_models: Arc::clone(&side.legacy_models),
         };
         let id = NodeId::from_bytes([0; 16]);
         let node = match execution {

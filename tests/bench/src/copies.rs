@@ -162,7 +162,9 @@ async fn push(admin: &Client, megabytes: usize) -> anyhow::Result<ModelVersion> 
     let files = BTreeMap::from(files.map(|(path, file)| (path.to_owned(), file)));
     let manifest = Arc::new(Manifest::of_files(&files)?);
     let push = Push {
+        place: String::new(),
         validate: false,
+        accept: true,
         name: COPIED.parse()?,
         version: None,
         by: None,

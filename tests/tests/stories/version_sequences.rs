@@ -1,20 +1,33 @@
 //! Random commands on a model's versions: after each, every route of three members agrees with a small oracle.
+//!
+//! Requests run throughout. None that is sent after a command has returned gets a version that the command withdrew.
+
+mod traffic;
 
 use lineside_tests::{TestCluster, eventually, released_binary};
+use lineside_wire::MemberRow;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
+use self::traffic::Traffic;
 use super::{
     canaries::{GENERATE, INFER, renamed},
-    copying::{empty, serves},
+    copying::empty,
     updates::{put, run, start_each},
 };
 
 const MEMBERS: [&str; 3] = ["paint", "press", "weld"];
 
+/// The member that lacks the label of a placed version.
+const UNLABELLED: &str = "press";
+
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Push,
+    /// A push with `place`.
+    Place,
+    /// Files in the repository of the member that takes the step, with `place` or without.
+    Copy(bool),
     Canary,
     Abort,
     Promote,
@@ -24,6 +37,13 @@ enum Step {
     Remove(usize),
     Restart(&'static str),
     Upgrade(&'static str),
+}
+
+/// A member that misses a step. `weld` never does, so that a running member has every version.
+#[derive(Clone, Copy, Debug)]
+enum Away {
+    Off(&'static str),
+    Frozen(&'static str),
 }
 
 /// The state of each version, by its number.
@@ -39,9 +59,9 @@ impl Oracle {
         let (serving, canary) = (self.last("good"), self.last("canary"));
         let states = &mut self.0;
         match (step, serving, canary) {
-            (Step::Push, ..) | (Step::Canary, Some(_), _) => {
+            (Step::Push | Step::Place | Step::Copy(_), ..) | (Step::Canary, Some(_), _) => {
                 canary.into_iter().for_each(|canary| states[canary] = "failed");
-                states.push(if matches!(step, Step::Push) { "good" } else { "canary" });
+                states.push(if matches!(step, Step::Canary) { "canary" } else { "good" });
             }
             (Step::Abort, _, Some(canary)) => states[canary] = "failed",
             (Step::Promote, _, Some(canary)) => states[canary] = "good",
@@ -62,12 +82,14 @@ impl Oracle {
     }
 
     fn draw(&self, rng: &mut StdRng) -> Step {
-        match rng.random_range(0..13) {
-            0 | 1 => Step::Push,
+        match rng.random_range(0..16) {
+            0 => Step::Push,
+            1 | 13 => Step::Place,
+            14 => Step::Copy(rng.random()),
             2..=4 => Step::Canary,
             5 | 6 => Step::Abort,
             7 => Step::Promote,
-            8 => Step::Rollback,
+            8 | 15 => Step::Rollback,
             9 => self.last("failed").map_or(Step::Rollback, Step::Name),
             10 | 11 => Step::Remove(rng.random_range(self.0.len().saturating_sub(3)..self.0.len())),
             _ => Step::Restart(MEMBERS[rng.random_range(0..3)]),
@@ -78,61 +100,132 @@ impl Oracle {
 struct Plant {
     cluster: TestCluster,
     oracle: Oracle,
+    /// Whether each version has a `place`, by its number.
+    placed: Vec<bool>,
     /// The members that run the release.
     released: Vec<&'static str>,
+    traffic: Traffic,
 }
 
 impl Plant {
-    async fn start(released: &[&'static str]) -> Self {
+    async fn start(released: &[&'static str], on_demand: &[&str]) -> Self {
         let mut cluster = TestCluster::empty(&[]).await;
-        let binary = |name| released.contains(&name).then(released_binary);
-        let plans = MEMBERS.map(|name| empty(&cluster, name).with_binary(binary(name).as_deref()));
+        let plans = MEMBERS.map(|name| {
+            let plan =
+                empty(&cluster, name).with_binary(released.contains(&name).then(released_binary).as_deref());
+            let plan = plan
+                .set("node.on_demand", on_demand.contains(&name))
+                .set("node.old_versions", 64)
+                .detecting();
+            if name == UNLABELLED { plan } else { plan.set("member.labels", "line=4") }
+        });
         start_each(&mut cluster, plans).await;
+        let gateways = MEMBERS.map(|name| cluster.member(name).http_address());
+        let traffic = Traffic::start(&gateways, cluster.client(&MEMBERS).await);
         // There is no version 0.
-        Self { cluster, oracle: Oracle(vec!["removed"]), released: released.to_vec() }
+        Self {
+            cluster,
+            oracle: Oracle(vec!["removed"]),
+            placed: vec![false],
+            released: released.to_vec(),
+            traffic,
+        }
     }
 
-    async fn take(&mut self, step: Step, at: &str) {
-        println!("{step:?} at {at}, after {:?}", self.oracle.0);
+    async fn take(&mut self, step: Step, at: &str, away: Option<Away>) {
+        println!("{step:?} at {at} with {away:?}, after {:?} {:?}", self.oracle.0, self.placed);
+        if let Some(away @ (Away::Off(name) | Away::Frozen(name))) = away {
+            let member = self.cluster.member_mut(name);
+            if matches!(away, Away::Off(_)) {
+                member.kill();
+            } else {
+                member.pause();
+            }
+            // Commands go to `paint` while it counts as alive. `press` misses them at once.
+            if name == "paint" {
+                self.cluster.sees(at, name, "is away", |row| row.state != "alive").await;
+            }
+        }
+        self.command(step, at).await;
+        match away {
+            Some(Away::Off(name)) => self.cluster.restart(name).await,
+            Some(Away::Frozen(name)) => {
+                self.traffic.leave_request_at(self.cluster.member(name).http_address()).await;
+                self.cluster.member_mut(name).resume();
+            }
+            None => {}
+        }
+        self.check(at).await;
+        self.traffic.check();
+    }
+
+    async fn command(&mut self, step: Step, at: &str) {
+        let next = self.oracle.0.len();
+        let is_placed = match step {
+            Step::Canary => self.oracle.last("good").is_some_and(|serving| self.placed[serving]),
+            Step::Copy(is_placed) => is_placed && at != UNLABELLED,
+            _ => matches!(step, Step::Place),
+        };
+        let folder = self.cluster.path("laptop/add");
         // The name of its output tells a version in metadata too.
-        let model = renamed(b"sum", format!("{:03}", self.oracle.0.len()).as_bytes());
-        let file = put(&self.cluster.path("laptop/add.onnx"), &model);
+        put(&folder.join("model.onnx"), &renamed(b"sum", format!("{next:03}").as_bytes()));
+        put(&folder.join("model.toml"), if is_placed { b"place = 'line=4'" } else { b"" });
+        self.placed.resize(next, false);
+        self.placed.push(is_placed);
         let command = match step {
-            Step::Push => format!("models push {file}"),
-            Step::Canary => format!("models push {file} --canary 1"),
+            Step::Push | Step::Place => format!("models push {}", folder.display()),
+            Step::Canary => format!("models push {} --canary 1", folder.display()),
             Step::Abort => "rollout abort add".to_owned(),
             Step::Promote => "rollout promote add".to_owned(),
             Step::Rollback => "models rollback add".to_owned(),
-            Step::Name(version) => format!("models rollback add --to {version}"),
+            Step::Name(version) => {
+                self.traffic.allow(version);
+                format!("models rollback add --to {version}")
+            }
             Step::Remove(version) => format!("models rm add --version {version}"),
+            Step::Copy(_) => {
+                let model = self.cluster.path(&format!("{at}-own/add"));
+                std::fs::create_dir_all(&model).unwrap();
+                std::fs::rename(folder, model.join(next.to_string())).unwrap();
+                self.oracle.apply(step);
+                return;
+            }
             Step::Restart(name) | Step::Upgrade(name) => {
                 self.released.retain(|other| *other != name || matches!(step, Step::Restart(_)));
                 let binary = self.released.contains(&name).then(released_binary);
                 self.cluster.member_mut(name).kill();
-                self.cluster.restart_as(name, |plan| plan.with_binary(binary.as_deref())).await;
-                return self.check(at).await;
+                return self.cluster.restart_as(name, |plan| plan.with_binary(binary.as_deref())).await;
             }
         };
         let ended = self.cluster.lineside(at, &Vec::from_iter(command.split(' '))).await;
         let has_changed = ended.code == Some(0) && !ended.stderr.contains("no canary of");
+        let before = self.oracle.0.clone();
         assert_eq!(has_changed, self.oracle.apply(step), "{ended:?}");
-        self.check(at).await;
+        let withdraws = matches!(step, Step::Abort | Step::Rollback | Step::Name(_) | Step::Remove(_));
+        for (version, (before, now)) in before.iter().zip(&self.oracle.0).enumerate() {
+            if withdraws && self.released.is_empty() && before != now && *now != "good" {
+                self.traffic.forbid(version);
+            }
+        }
     }
 
     async fn check(&self, at: &str) {
         let (serving, canary) = (self.oracle.last("good"), self.oracle.last("canary"));
         let loaded = Vec::from_iter(serving.into_iter().chain(canary).map(|version| version as u64));
         for name in MEMBERS {
-            serves(&self.cluster, name, "add", &loaded).await;
+            let is_excluded = name == UNLABELLED && serving.is_some_and(|serving| self.placed[serving]);
+            let expected = if is_excluded { &[][..] } else { &loaded };
+            let has_them = |row: &MemberRow| {
+                let shared = row.member.iter().flat_map(|member| &member.shared);
+                let copies = shared.flat_map(|shared| &shared.copies).filter(|copy| copy.serves);
+                let mut announced = Vec::from_iter(copies.map(|copy| copy.version.0));
+                announced.sort_unstable();
+                let models =
+                    row.member.iter().flat_map(|member| &member.models).filter(|it| it.takes_requests());
+                row.state == "alive" && announced == expected && models.map(|it| it.version.0).eq(announced)
+            };
             for other in MEMBERS {
-                let announces = |row: &lineside_wire::MemberRow| {
-                    let shared = row.member.iter().flat_map(|member| &member.shared);
-                    let copies = shared.flat_map(|shared| &shared.copies).filter(|copy| copy.serves);
-                    let mut versions = Vec::from_iter(copies.map(|copy| copy.version.0));
-                    versions.sort_unstable();
-                    row.state == "alive" && versions == loaded
-                };
-                self.cluster.sees(other, name, "announces these versions", announces).await;
+                self.cluster.sees(other, name, &format!("serves and announces {expected:?}"), has_them).await;
             }
         }
         for name in MEMBERS {
@@ -193,11 +286,18 @@ impl Plant {
 async fn run_sequences(count: u64, steps: usize) {
     for seed in lineside_testing::seeds(count) {
         println!("seed {seed}");
-        let (mut rng, mut plant) = (StdRng::seed_from_u64(seed), Plant::start(&[]).await);
-        plant.take(Step::Push, "press").await;
+        let mut rng = StdRng::seed_from_u64(seed);
+        let on_demand = Vec::from_iter(MEMBERS.into_iter().filter(|_| rng.random_bool(0.4)));
+        println!("on demand: {on_demand:?}");
+        let mut plant = Plant::start(&[], &on_demand).await;
+        plant.take(Step::Push, "press", None).await;
         for _ in 0..steps {
-            plant.take(plant.oracle.draw(&mut rng), MEMBERS[rng.random_range(0..3)]).await;
+            let (step, at) = (plant.oracle.draw(&mut rng), MEMBERS[rng.random_range(0..3)]);
+            let absent = MEMBERS[rng.random_range(0..2)];
+            let away = [Away::Off(absent), Away::Frozen(absent)].get(rng.random_range(0..5)).copied();
+            plant.take(step, at, away.filter(|_| absent != at && !matches!(step, Step::Restart(_)))).await;
         }
+        plant.traffic.assert_every_caller_was_served();
     }
 }
 
@@ -216,13 +316,13 @@ async fn every_route_agrees_in_many_sequences() {
 #[ignore = "needs released binaries"]
 async fn members_upgrade_in_the_middle_of_a_canary_and_a_mixed_cluster_agrees() {
     use Step::{Abort, Canary, Name, Promote, Push, Remove, Restart, Rollback, Upgrade};
-    let mut plant = Plant::start(&MEMBERS).await;
+    let mut plant = Plant::start(&MEMBERS, &[]).await;
     let released = [Push, Canary, Abort, Push, Canary];
     let mixed =
         [Upgrade("weld"), Abort, Promote, Push, Restart("paint"), Remove(5), Rollback, Name(2), Canary];
     for step in
         released.into_iter().chain(mixed).chain([Upgrade("paint"), Promote, Upgrade("press"), Rollback])
     {
-        plant.take(step, "press").await;
+        plant.take(step, "press", None).await;
     }
 }

@@ -337,7 +337,7 @@ mod tests {
         assert!(
             details.contains(
                 "\nversions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n\
-                 # rollout_nok_difference: not compared\n\n[instances]\n"
+                 # rollout_nok_difference: a fall by half\n# keep_loaded: false\n# idle_timeout: `node.idle_timeout`\n\n[instances]\n"
             ),
             "{details}"
         );

@@ -3,6 +3,7 @@
 //! Both versions run in this process, in turn. The candidate thus never enters the cluster, nothing is recorded or
 //! counted, and both run times are measured on the same machine.
 
+pub(super) mod known_bad;
 pub(super) mod replay;
 mod repository;
 pub(super) mod text;

@@ -75,7 +75,7 @@ fn write(reference: &Reference, directory: &Path, options: PullOptions) -> Outco
 }
 
 fn push(reference: &Reference, options: PullOptions) -> Outcome {
-    let PullOptions { name, version, no_inherit, force, passphrase, connect, format, .. } = options;
+    let PullOptions { name, version, no_inherit, force, accept, passphrase, connect, format, .. } = options;
     // A download can take an hour, so first check for anything that would stop the push.
     let checked = connect.clone().run_for(Some(method::MODELS_OFFER), async |client| {
         distributing_members(&members(client).await?.members).map(|_| Exit::Ok)
@@ -95,6 +95,7 @@ fn push(reference: &Reference, options: PullOptions) -> Outcome {
         version,
         no_inherit,
         force,
+        accept,
         canary: None,
         passphrase,
         connect,

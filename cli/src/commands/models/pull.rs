@@ -59,6 +59,9 @@ pub(super) struct PullOptions {
     /// Push a model from Hugging Face even if it does not load, or loses a task of the serving version
     #[arg(long, conflicts_with = "to")]
     pub(super) force: bool,
+    /// Push a model from Hugging Face even if it passes known bad parts
+    #[arg(long, conflicts_with = "to")]
+    pub(super) accept: bool,
     #[command(flatten)]
     pub(super) passphrase: PassphraseArgs,
     #[command(flatten)]
@@ -91,10 +94,12 @@ impl PullArgs {
         let Self { model, options } = self;
         match model {
             Model::Hub(reference) => hub::pull(&reference, options),
-            Model::Cluster(_) if options.name.is_some() || options.no_inherit || options.force => {
+            Model::Cluster(_)
+                if options.name.is_some() || options.no_inherit || options.force || options.accept =>
+            {
                 Err(Failure::new(
                     Exit::Usage,
-                    "--name, --no-inherit and --force apply only to a model from Hugging Face",
+                    "--name, --no-inherit, --force and --accept apply only to a model from Hugging Face",
                     "",
                     "leave them out, or name the model as hf.co/OWNER/NAME",
                 ))

@@ -15,7 +15,7 @@ use lineside_client::{AskError, Client};
 use lineside_distribution::Manifest;
 use lineside_member::{Inheritance, PairChange, Push, PushError};
 use lineside_mesh::Destination;
-use lineside_node::LocalVersion;
+use lineside_node::{LocalVersion, OpenFiles, place_of};
 use lineside_wire::{
     FaultCode, MemberRow, ModelName, ModelVersion, OfferResult, method,
     versions::{Stage, signature_changes},
@@ -59,6 +59,9 @@ pub(super) struct PushArgs {
     /// Push it even if it does not load with its settings, or loses a task of the serving version
     #[arg(long)]
     pub(super) force: bool,
+    /// Push it even if it passes known bad parts: recorded images that the serving version fails
+    #[arg(long)]
+    pub(super) accept: bool,
     /// Start it as a canary with this share of the requests; it is promoted after about 10 minutes unless it fails
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     pub(super) canary: Option<u8>,
@@ -88,6 +91,7 @@ pub(super) struct Upload {
     is_settings_only: bool,
     inherits: bool,
     validate: bool,
+    pub(super) accept: bool,
     canary: Option<u8>,
 }
 
@@ -131,14 +135,21 @@ impl PushArgs {
             version,
             no_inherit,
             force,
+            accept,
             canary,
             passphrase,
             connect,
             format: FormatArgs { output },
             source,
         } = self;
-        let upload =
-            Upload { version, inherits: !no_inherit, validate: !force, canary, ..Upload::of(&path, name)? };
+        let upload = Upload {
+            version,
+            inherits: !no_inherit,
+            validate: !force,
+            accept,
+            canary,
+            ..Upload::of(&path, name)?
+        };
         let needs_weights = upload.is_settings_only;
         let command = async move |client: &Client| {
             let pushed = PushReport { source, ..Box::pin(upload.push(client, output)).await? };
@@ -169,6 +180,12 @@ impl Upload {
         let version = settings.map_or_else(|| lineside_node::local_version(path), Ok);
         let LocalVersion { name: own_name, files } =
             version.map_err(|why| Failure::new(Exit::Failure, &what, why, ""))?;
+        let folder = path.canonicalize().ok().and_then(|path| Some(path.parent()?.to_owned()));
+        let open = OpenFiles::below(&folder.unwrap_or_default());
+        if let Some(file) = files.values().find(|file| open.contains(file)) {
+            let why = format!("{} is open for writing", file.display());
+            return Err(Failure::new(Exit::Failure, what, why, "push it once its writer has closed it"));
+        }
         let name = name.or(own_name).ok_or_else(|| {
             let why = if is_settings_only {
                 "the model's name cannot be derived from this file's name"
@@ -185,13 +202,15 @@ impl Upload {
             is_settings_only,
             inherits: false,
             validate: true,
+            accept: false,
             canary: None,
         })
     }
 
     /// Uploads the version, and waits until it serves.
     pub(super) async fn push(self, client: &Client, format: Format) -> Result<PushReport, Failure> {
-        let Self { what, name, mut files, version, is_settings_only, inherits, validate, canary } = self;
+        let Self { what, name, mut files, version, is_settings_only, inherits, validate, accept, canary } =
+            self;
         let failure = |why: String, remedy: &str| Failure::new(Exit::Failure, &what, why, remedy);
         let rows = members(client).await?.members;
         let before = serving(&rows, name.as_str()).map(|(_, model)| model);
@@ -242,7 +261,8 @@ impl Upload {
         let files = Arc::new(files);
         let manifest =
             Arc::new(hash(Arc::clone(&files)).await.map_err(|error| failure(error.to_string(), ""))?);
-        let push = Push { name, version, by: None, manifest, files, validate };
+        let push =
+            Push { name, version, by: None, manifest, place: place_of(&files), files, validate, accept };
         let mut progress = Progress::start(format == Format::Json);
         let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
         progress.step(format_args!("{member} validates version {}", result.version));
@@ -366,9 +386,7 @@ async fn send(
 ) -> Result<(String, OfferResult), Failure> {
     let what = format!("this version of {} is not in the cluster", push.name);
     distributing_members(rows)?;
-    let targets = push
-        .targets(rows)
-        .map_err(|error| Failure::new(Exit::Failure, what.clone(), error, "upgrade one"))?;
+    let targets = push.targets(rows).map_err(|error| Failure::new(Exit::Failure, what.clone(), error, ""))?;
     let mut targets = targets.into_iter().peekable();
     let bytes = push.manifest.bytes();
     let error = loop {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use lineside_client::{Client, Standing};
-use lineside_member::{PairChange, ask_desired, push_targets};
+use lineside_member::{PairChange, ask_desired, await_withdrawal, push_targets};
 use lineside_mesh::Destination;
 use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
@@ -105,7 +105,7 @@ impl RemoveArgs {
                 !serves_any(rows, &model, &removed) && !listed(rows, &model).any(is_loading)
             };
             let (before, (rows, _)) = (rows, wait(client, RESPONSE_TIMEOUT, is_done).await?);
-            stations::confirm(client, PairChange::Withdrawn(&model, &removed), None).await?;
+            confirm_withdrawal(client, &rows, &model, &removed).await?;
             match format.output {
                 Format::Json => output::json(&result.removals)?,
                 Format::Table => output::note(format_args!(
@@ -128,6 +128,35 @@ impl RemoveArgs {
             }
             Ok(Exit::Ok)
         })
+    }
+}
+
+/// Waits until these versions respond on none of the members, and the standby pairs have followed.
+pub(crate) async fn confirm_withdrawal(
+    client: &Client,
+    rows: &[MemberRow],
+    model: &ModelName,
+    versions: &BTreeSet<ModelVersion>,
+) -> Result<(), Failure> {
+    warn_unreachable(rows, model, versions);
+    let (mesh, deadline) = (client.pool().transport(), Instant::now() + LOAD_TIMEOUT);
+    let enforced = Box::pin(await_withdrawal(mesh, rows, (model, versions), deadline)).await;
+    enforced.map_err(|fault| Failure::new(Exit::Failure, fault.message, "", ""))?;
+    stations::confirm(client, PairChange::Withdrawn(model, versions), None).await
+}
+
+/// Warns about the members that had one of these versions in service, and cannot be told of its withdrawal.
+pub(crate) fn warn_unreachable(rows: &[MemberRow], model: &ModelName, versions: &BTreeSet<ModelVersion>) {
+    let is_withdrawn = |own: &&ModelInfo| own.name == *model && versions.contains(&own.version);
+    for row in rows.iter().filter(|row| matches!(row.state.parse(), Ok(Standing::Suspect | Standing::Down))) {
+        let mut models = row.member.iter().flat_map(|member| &member.models).filter(is_withdrawn);
+        if let Some(own) = models.find(|own| own.takes_requests()) {
+            output::note(format_args!(
+                "warning: {} does not respond: while it runs and reaches no peer, it still serves version {}",
+                label(rows, row),
+                own.version
+            ));
+        }
     }
 }
 
@@ -210,13 +239,10 @@ impl RollbackArgs {
                     Exit::Failure,
                     format!("the rollback of {model} to version {target} is recorded, and has not taken effect everywhere"),
                     describe_serving(&rows, &model),
-                    format!(
-                        "`lineside models {model}` says why; with node.control = \"explicit\", `lineside models load \
-                         {model}` loads it"
-                    ),
+                    format!("`lineside models {model}` says why"),
                 ));
             }
-            stations::confirm(client, PairChange::Withdrawn(&model, &withdrawn), None).await?;
+            confirm_withdrawal(client, &rows, &model, &withdrawn).await?;
             warn_dependents(client, [&before, &rows], &model, &withdrawn).await;
             match format.output {
                 Format::Json => output::json(&result)?,

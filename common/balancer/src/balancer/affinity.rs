@@ -23,12 +23,15 @@ pub(super) fn choose<'a>(
     let serving = || serving(entries, wanted);
     let all_excluded = serving().all(|entry| is_excluded(entry, now));
     let is_eligible = |entry: &&Entry| !is_tried(entry, tried) && (all_excluded || !is_excluded(entry, now));
-    // A peer that has yet to load the model cannot hold the session's state.
-    let is_ready = |entry: &Entry| entry.candidate.fit(wanted) == Fit::Ready;
+    // A new session gets the newest version. A peer that has yet to load the model cannot hold the session's state.
+    let standing = |entry: &Entry| {
+        let (fit, position) = entry.candidate.find(wanted);
+        (entry.candidate.default_version(wanted, position), fit == Fit::Ready)
+    };
     let key = hash(session);
     let owner = serving()
         .filter(is_eligible)
-        .max_by_key(|entry| (is_ready(entry), score(key, entry.candidate.node)))?;
+        .max_by_key(|entry| (standing(entry), score(key, entry.candidate.node)))?;
     Some((
         owner,
         !all_excluded && owner.peer.is_on_probation() && !owner.peer.ejection_reason().still_responds(),

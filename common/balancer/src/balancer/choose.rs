@@ -8,6 +8,11 @@
 //!
 //! Under any policy, a link that would reject the call comes last.
 //!
+//! # Versions
+//!
+//! A call that names no version goes to the nodes with the highest default version. Those with a predecessor get it
+//! only if none of these can take it in time.
+//!
 //! # Round robin
 //!
 //! Stride scheduling implements round robin, and breaks the remaining ties under the other policies. Each lease
@@ -19,12 +24,12 @@ use std::{
     time::Duration,
 };
 
-use lineside_wire::{NodeId, Standing, timing::PredictedTime};
+use lineside_wire::{ModelVersion, NodeId, Standing, timing::PredictedTime};
 use smallvec::SmallVec;
 
 use super::{
     EjectionReason, Entry, Policy, affinity,
-    probes::{self, ProbeRule},
+    probes::{self, ProbeRule, TIME_LEFT_FACTOR},
     replica::Replica,
     score::{CallShape, Score},
     sizes::SizeClass,
@@ -121,6 +126,10 @@ pub(super) struct Scored<'a> {
     pub(super) score: Score,
     /// Whether the node would load the model first.
     pub(super) must_load: bool,
+    /// See [`Candidate::default_version`].
+    version: Option<ModelVersion>,
+    /// Whether the peer is neither full nor doubtful.
+    has_room: bool,
     rank: Rank,
     /// The peer's calls for its capacity, which is 0 for an idle node in this process.
     utilisation: f32,
@@ -139,6 +148,8 @@ pub(super) struct Choice<'a> {
     pub(super) in_panic: bool,
     /// Whether the call renews an expired estimate, rather than going where it finishes first.
     pub(super) is_probe: bool,
+    /// Whether the node would load a model that another one has loaded.
+    pub(super) is_load_optional: bool,
     /// The peer's pass after this lease.
     pub(super) pass: u64,
     /// How far this lease advances the virtual time.
@@ -166,7 +177,16 @@ impl<'a> Choice<'a> {
         context: &PickContext<'_>,
     ) -> Self {
         let peer = Scored::of(entry, 0, found, context).0;
-        Self { peer, runner_up: None, on_probation, in_panic: false, is_probe: false, pass: 0, time_step: 0 }
+        Self {
+            peer,
+            runner_up: None,
+            on_probation,
+            in_panic: false,
+            is_probe: false,
+            is_load_optional: false,
+            pass: 0,
+            time_step: 0,
+        }
     }
 }
 
@@ -184,6 +204,11 @@ struct Scan<'a> {
     /// How many of the capable peers are ejected, and how many are excluded.
     ejected: usize,
     excluded: usize,
+    /// The highest default version of the peers that could take the call in time.
+    version: Option<ModelVersion>,
+    /// Whether a live peer has the model loaded, and the highest default version of such peers.
+    is_loaded: bool,
+    loaded_version: Option<ModelVersion>,
 }
 
 /// Picks a peer that can serve the call and that `skip`, given the calls on its link, does not reject.
@@ -194,6 +219,11 @@ pub(super) fn choose<'a>(
 ) -> Option<Choice<'a>> {
     let mut scan = Scan::default();
     scan_peers(entries, skip, context, &mut scan);
+    // A gateway has no replica, and chooses the version itself.
+    let version = scan.version;
+    let is_current = |peer: &Scored<'_>| version <= peer.version || peer.replica.is_none();
+    scan.eligible.retain(|peer| is_current(peer));
+    scan.best_ejected = scan.best_ejected.filter(is_current);
     let eligible = &scan.eligible[..];
     let choice = |peer: &Scored<'a>, on_probation, in_panic| {
         let Scored { entry, stride, rank, .. } = *peer;
@@ -204,7 +234,17 @@ pub(super) fn choose<'a>(
         let time_step = if is_running { total_rate.recip().round() as u64 } else { 0 };
         let others = eligible.iter().filter(|other| !std::ptr::eq(other.entry, entry));
         let runner_up = lowest_score(others).map(|other| other.score.shown(other.entry.candidate.node));
-        Choice { peer: *peer, runner_up, on_probation, in_panic, is_probe: false, pass, time_step }
+        let is_load_optional = peer.must_load && scan.is_loaded && peer.version <= scan.loaded_version;
+        Choice {
+            peer: *peer,
+            runner_up,
+            on_probation,
+            in_panic,
+            is_probe: false,
+            is_load_optional,
+            pass,
+            time_step,
+        }
     };
     let best = best_of(eligible, context.algorithm);
     // With more than half of the peers ejected, the rest would be overloaded.
@@ -250,7 +290,17 @@ fn scan_peers<'a>(
         scan.ejected += usize::from(is_ejected);
         scan.excluded += usize::from(is_excluded);
         let (peer, queued_calls) = Scored::of(entry, index, found, context);
-        if skip(entry, queued_calls) {
+        let is_skipped = skip(entry, queued_calls);
+        // An attempt that has failed there, or is still running, is no reason to use a predecessor.
+        if !(is_excluded || (is_skipped && context.call.is_rerouted)) {
+            if scan.version < peer.version && peer.has_room && peer.is_in_time(context) {
+                scan.version = peer.version;
+            }
+            if !peer.must_load && entry.candidate.standing == Standing::Alive {
+                (scan.is_loaded, scan.loaded_version) = (true, scan.loaded_version.max(peer.version));
+            }
+        }
+        if is_skipped {
             continue;
         }
         if !is_excluded {
@@ -359,19 +409,29 @@ impl<'a> Scored<'a> {
             Algorithm::Rendezvous(hash) => affinity::weighted_score(hash, entry, share),
         };
         let is_late = forecast.late_by.is_some();
-        let last_resort = is_late
+        let has_room = !(is_late
             || candidate.standing == Standing::Suspect
             || (candidate.load.is_none() && !peer.has_responded())
             || peer.counts_as_full_without(forecast.queued_calls, now)
-            || peer.is_silent(now)
-            // Only the score can weigh a load against a queue.
-            || (must_load && !matches!(algorithm, Algorithm::LeastLoad));
+            || peer.is_silent(now));
+        // Only the score can weigh a load against a queue.
+        let last_resort = !has_room || (must_load && !matches!(algorithm, Algorithm::LeastLoad));
         let pass = peer.pass().max(context.virtual_time);
         let rank = Rank { is_late, last_resort, key, pass, last_leased: peer.last_leased() };
         // The half call is fair to small and large peers alike: 0 would favour small peers, and 1 large ones.
         let utilisation =
             if is_idle_local && calls < slots as f32 * scale { 0.0 } else { (calls + 0.5) / capacity };
-        (Self { entry, replica, score, must_load, rank, utilisation, stride }, forecast.queued_calls)
+        let version = candidate.default_version(context.wanted, position);
+        (
+            Self { entry, replica, score, must_load, version, has_room, rank, utilisation, stride },
+            forecast.queued_calls,
+        )
+    }
+
+    /// Returns whether the peer's queue leaves the call enough of its time.
+    fn is_in_time(&self, context: &PickContext<'_>) -> bool {
+        let is_free = self.must_load || self.score.wait_us == 0.0;
+        is_free || context.call.time_left.is_none_or(|left| self.time() * TIME_LEFT_FACTOR <= left)
     }
 
     /// Returns what ranks peers before their scores do.

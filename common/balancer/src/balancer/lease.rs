@@ -24,6 +24,8 @@ pub struct Lease {
     pub(super) peer: Arc<Peer>,
     /// Whether the peer forwards the call to a node instead of running it.
     pub(crate) is_gateway: bool,
+    /// Whether the node would load a model that another one has loaded.
+    pub(crate) is_load_optional: bool,
     /// Whether the call gave way to an inspection. Its latency then makes no outlier of the peer.
     pub(crate) has_yielded: bool,
     /// The time that the call has spent on a working link. It does not count against the peer.

@@ -27,8 +27,8 @@ use super::{
 /// At most one call in so many is a probe.
 pub(super) const CALLS_PER_PROBE: u64 = 20;
 
-/// A call is a probe only if it has this multiple of its predicted time left.
-const TIME_LEFT_FACTOR: u32 = 2;
+/// A call is a probe, or waits rather than go to a predecessor, only if it has this multiple of its predicted time left.
+pub(super) const TIME_LEFT_FACTOR: u32 = 2;
 
 /// A call replaces a warm-up run if it takes at most this multiple of its best time. It is the better measurement.
 const CHEAP_FACTOR: f32 = 2.0;

@@ -49,6 +49,8 @@ pub(crate) struct CallShape<'a> {
     pub(crate) time_left: Option<Duration>,
     /// Whether its payload is still arriving, so that it competes with other bookings.
     pub(crate) is_booking: bool,
+    /// Whether a node has rejected it for lack of its model, so that the member list may be out of date.
+    pub(crate) is_rerouted: bool,
 }
 
 /// The predicted time of one call on one peer.

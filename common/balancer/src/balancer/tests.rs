@@ -8,6 +8,7 @@ mod silence;
 mod simulation;
 mod speed;
 mod two_gateways;
+mod versions;
 
 use lineside_wire::{LoadReport, ModelName, ModelState, ModelVersion, Standing};
 use rand::{SeedableRng, rngs::StdRng};

@@ -89,8 +89,15 @@ fn what_is_too_large_for_one_node_is_tried_on_another() {
     let too_large = |reporter| {
         let fault = Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::LimitExceeded, "told so") };
         let load = lineside_wire::LoadReport::default();
-        let report =
-            lineside_wire::RunReport { node: reporter, load, queue_us: 0, run_us: 9, attempts: 1, batch: 1 };
+        let report = lineside_wire::RunReport {
+            node: reporter,
+            load,
+            queue_us: 0,
+            model_load_us: 0,
+            run_us: 9,
+            attempts: 1,
+            batch: 1,
+        };
         CallFailure::Fault { node: press(), fault, report: Some(report) }
     };
     let error = |history: &History| history.clone().no_peer_error(&wanted(None), NoLease::Exhausted);
@@ -224,7 +231,15 @@ fn a_call_of_a_session_is_not_repeated_after_it_may_have_run() {
 
 fn without_state(by: NodeId) -> CallFailure {
     let load = lineside_wire::LoadReport::default();
-    let report = lineside_wire::RunReport { node: by, load, queue_us: 0, run_us: 0, attempts: 1, batch: 1 };
+    let report = lineside_wire::RunReport {
+        node: by,
+        load,
+        queue_us: 0,
+        model_load_us: 0,
+        run_us: 0,
+        attempts: 1,
+        batch: 1,
+    };
     let fault = Fault::new(FaultCode::SequenceLost, "not here");
     CallFailure::Fault { node: press(), fault, report: Some(report) }
 }
@@ -351,7 +366,15 @@ fn late_says_whether_a_node_may_have_begun() {
 
 fn model_failed(at: NodeId, by: NodeId) -> CallFailure {
     let load = lineside_wire::LoadReport::default();
-    let report = lineside_wire::RunReport { node: by, load, queue_us: 0, run_us: 0, attempts: 1, batch: 1 };
+    let report = lineside_wire::RunReport {
+        node: by,
+        load,
+        queue_us: 0,
+        model_load_us: 0,
+        run_us: 0,
+        attempts: 1,
+        batch: 1,
+    };
     let fault = Fault::new(FaultCode::InferenceFailed, format!("failed on {by}"));
     CallFailure::Fault { node: at, fault, report: Some(report) }
 }

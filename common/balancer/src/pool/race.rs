@@ -187,7 +187,8 @@ impl<'a, T: Transport> Race<'a, T> {
         let span =
             debug_span!("try", model = %self.call.params.model, node = %to.node, attempt, why = why.name());
         let call = self.call;
-        let context = CallContext { timeout_us: Some(micros(left)), attempt, ..call.context.clone() };
+        let (timeout_us, is_load_optional) = (Some(micros(left)), lease.is_load_optional);
+        let context = CallContext { timeout_us, attempt, is_load_optional, ..call.context.clone() };
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
         let client = self.transit.map_or(0, Transit::client);
         let (future, stall, link) =

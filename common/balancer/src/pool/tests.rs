@@ -194,7 +194,7 @@ fn sum(node: NodeId) -> Reply {
     }
     result.push(0x90);
     let load = LoadReport { running: 0, queued: 0, slots: 2, limit: 0, call_us: 0 };
-    let report = RunReport { node, load, queue_us: 10, run_us: 20, attempts: 1, batch: 1 };
+    let report = RunReport { node, load, queue_us: 10, model_load_us: 0, run_us: 20, attempts: 1, batch: 1 };
     Reply { result: result.into(), payload: Bytes::new(), report: Some(report) }
 }
 

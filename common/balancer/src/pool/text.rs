@@ -184,8 +184,12 @@ impl Pool<Mesh> {
         let wanted = wanted_model(call);
         let now = now.into_std();
         let tried = &[history.tried(), excluded].concat();
-        let shape =
-            CallShape { size: SizeClass::TOKEN, time_left: Some(call.patience), ..CallShape::default() };
+        let shape = CallShape {
+            size: SizeClass::TOKEN,
+            time_left: Some(call.patience),
+            is_rerouted: history.saw_unavailable(),
+            ..CallShape::default()
+        };
         let lease = |affinity, tried| {
             self.balancer.lease_preferring_local(|| None, affinity, wanted, tried, shape, now)
         };
@@ -222,6 +226,7 @@ impl Pool<Mesh> {
             context: CallContext {
                 timeout_us: Some(micros(call.first_token_timeout())),
                 attempt,
+                is_load_optional: lease.is_load_optional,
                 ..call.context.clone()
             },
             params,

@@ -216,6 +216,7 @@ impl Service for Echo {
                     node: call.peer.node,
                     load: LoadReport::default(),
                     queue_us: 0,
+                    model_load_us: 0,
                     run_us: call.context.timeout_us.unwrap_or(0),
                     attempts: 1,
                     batch: 1,

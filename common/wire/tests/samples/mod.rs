@@ -28,7 +28,15 @@ pub(crate) fn examples() -> Vec<(&'static str, Vec<u8>)> {
         traceparent: Some("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into()),
         ..context.clone()
     };
-    let report = RunReport { node: PRESS, load: load(1), queue_us: 40, run_us: 900, attempts: 1, batch: 1 };
+    let report = RunReport {
+        node: PRESS,
+        load: load(1),
+        queue_us: 40,
+        model_load_us: 0,
+        run_us: 900,
+        attempts: 1,
+        batch: 1,
+    };
     let (inputs, payload) = join_tensors(&[floats("a", &[1.0, 2.0]), floats("b", &[0.5, -1.0])]);
     let params = InferParams {
         model: "add".parse().unwrap(),
@@ -141,6 +149,7 @@ pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
         session: Some("belt-3".into()),
         session_owner: Vec::new(),
         affinity: None,
+        is_load_optional: false,
     };
     let model = ModelParams { model: "add".parse().unwrap(), version: Some(ModelVersion(1)) };
     let health = Health { live: true, ready: false, reason: Some("the models are being loaded".into()) };

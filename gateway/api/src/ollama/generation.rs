@@ -30,7 +30,7 @@ pub(super) async fn handle(ctx: &mut RequestContext<'_>, form: Form) -> Result<H
     }
     let shared = Arc::clone(ctx.shared());
     let inference = ctx.inference()?.ignoring(&request.ignored);
-    let model = inference.language_model(Some(&request.common.model), None)?;
+    let model = inference.language_model(Some(&request.common.model), None).await?;
     let options = request.options(&model.capabilities, model.has_route)?;
     let started_at = Instant::now();
     let context = request.context.take();

@@ -7,6 +7,7 @@ use lineside_gateway_core::{
     admission::auth::Permission,
     cluster::models,
     errors::{Rejection, invalid},
+    gateway::loaded,
     inference::split_tag,
     request_context::RequestContext,
     time,
@@ -174,7 +175,7 @@ pub(super) async fn show(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, R
     let tagged_name = tagged_name.ok_or_else(|| invalid("model is missing"))?;
     let (name, version) = split_tag(&tagged_name);
     ctx.may(Permission::Models, Some(name))?;
-    let models = ctx.gateway.models();
+    let models = loaded(ctx.gateway, (name, version), ctx.deadline(None), None).await;
     let model = models::find(&models, name, version)?;
     let context =
         openai::context_length(model).map(|tokens| ("onnx.context_length", InfoValue::Number(tokens)));

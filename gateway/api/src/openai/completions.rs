@@ -82,7 +82,7 @@ async fn handle(
     let parsed = parse(&body).map_err(to_fault)?;
     let gateway = ctx.gateway;
     let inference = ctx.inference()?.ignoring(&parsed.options.ignored);
-    let model = inference.language_model(name, None)?;
+    let model = inference.language_model(name, None).await?;
     let mut requests = Vec::new();
     for prompt in parsed.prompts() {
         let request = GenerationRequest::new(&model, &parsed.options, &prompt)?;

@@ -64,7 +64,7 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         request.echo.store &= ctx.job_timeout.is_none();
         let stores = request.echo.store;
         let inference = ctx.inference()?.ignoring(&request.options.ignored);
-        let model = inference.language_model(name.as_deref(), None)?;
+        let model = inference.language_model(name.as_deref(), None).await?;
         let chat = GenerationRequest::new(&model, &request.options, &request.prompt())?;
         let (echo, is_stream, conversation) = request.into_parts();
         drop(reservation);

@@ -168,12 +168,13 @@ fn decode_colon(value: &str) -> Cow<'_, str> {
 }
 
 fn options(query: Option<&str>) -> Result<PushOptions, String> {
-    let mut options = PushOptions { inherit: true, force: false };
+    let mut options = PushOptions { inherit: true, force: false, accept: false };
     for part in query.unwrap_or_default().split('&') {
         let (name, value) = part.split_once('=').unwrap_or((part, "true"));
         let option = match name {
             "inherit" => &mut options.inherit,
             "force" => &mut options.force,
+            "accept" => &mut options.accept,
             // Clients and proxies add parameters of their own.
             _ => continue,
         };

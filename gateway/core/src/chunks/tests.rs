@@ -138,6 +138,7 @@ fn echo(call: &InferCall) -> InferReply {
             node: testing::node_id("press"),
             load: LoadReport::default(),
             queue_us: 0,
+            model_load_us: 0,
             run_us: 0,
             attempts: 1,
             batch: 1,

@@ -60,9 +60,10 @@ pub fn awaits_first_load(model: &ModelInfo) -> bool {
 }
 
 /// Makes one node load a model on demand, with a call without inputs that it rejects once it has loaded the model.
+/// Returns whether a node has tried that.
 ///
 /// A load command would reach every node, including those where an operator has unloaded the model.
-pub async fn load_on_demand(cluster: &dyn Cluster, model: &ModelInfo, deadline: Instant) {
+pub async fn load_on_demand(cluster: &dyn Cluster, model: &ModelInfo, deadline: Instant) -> bool {
     let params = InferParams {
         model: model.name.clone(),
         version: Some(model.version),
@@ -74,7 +75,8 @@ pub async fn load_on_demand(cluster: &dyn Cluster, model: &ModelInfo, deadline: 
     };
     let call =
         InferCall { params, payload: PayloadBuilder::new(), deadline, context: CallContext::default() };
-    drop(timeout_at(deadline, cluster.infer(call)).await);
+    let outcome = timeout_at(deadline, cluster.infer(call)).await;
+    outcome.is_ok_and(|outcome| outcome.err().is_none_or(|error| error.attempts() > 0))
 }
 
 /// Returns the name of the only reranker in the caller's scope, for a request that names no model.

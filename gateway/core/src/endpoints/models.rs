@@ -108,7 +108,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
          the version in the path, and is distributed to the nodes that should have a replica. Needs an API \
          key with the method `repository.push`, which `models.*` does not include. It inherits the settings, \
          labels and tokenizer of the serving version, unless the query has `inherit=false`. A version that \
-         does not load, or loses a task, is rejected unless the query has `force=true`. With \
+         does not load, or loses a task, is rejected unless the query has `force=true`, and one that \
+         passes known bad parts unless it has `accept=true`. With \
          `with=NAME:BYTES` in the query, the body begins with a settings or labels file of that name and length; \
          repeat it for each, in the order of the body.",
     )

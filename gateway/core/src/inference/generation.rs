@@ -178,10 +178,20 @@ impl Inference<'_> {
     ///
     /// # Errors
     /// The caller may not use the model, there is none or there are several, or it is not a language model.
-    pub fn language_model(&self, name: Option<&str>, version: Option<&str>) -> Result<LanguageModel, Fault> {
+    pub async fn language_model(
+        &self,
+        name: Option<&str>,
+        version: Option<&str>,
+    ) -> Result<LanguageModel, Fault> {
         let (name, tag) = name.map(split_tag).unzip();
         let version = version.or_else(|| tag.flatten());
-        let models = name.map_or_else(|| self.gateway.models(), |name| self.gateway.models_for(name));
+        let Some(model) = name else {
+            return self.language_model_among(self.gateway.models(), None, version);
+        };
+        self.authorize(name)?;
+        let (deadline, load_time) =
+            (self.envelope.deadline(self.shared(), None), self.state.as_ref().map(|it| &it.load_time));
+        let models = crate::gateway::loaded(self.gateway, (model, version), deadline, load_time).await;
         self.language_model_among(models, name, version)
     }
 
@@ -411,6 +421,7 @@ impl Generation {
             node,
             load: LoadReport::default(),
             queue_us: 0,
+            model_load_us: 0,
             run_us: u64::try_from(whole.as_micros()).unwrap_or(u64::MAX),
             attempts,
             batch: 1,

@@ -165,6 +165,7 @@ impl Attempt<'_> {
             node: self.routing.own_id(&**cluster),
             load: LoadReport::default(),
             queue_us: 0,
+            model_load_us: 0,
             run_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
             attempts: 1,
             batch: 1,

@@ -295,7 +295,7 @@ mod tests {
     fn report() -> RunReport {
         let node = NodeId::from_bytes([1; 16]);
         let load = LoadReport { running: 0, queued: 0, slots: 1, limit: 0, call_us: 0 };
-        RunReport { node, load, queue_us: 250, run_us: 1_500, attempts: 3, batch: 8 }
+        RunReport { node, load, queue_us: 250, model_load_us: 0, run_us: 1_500, attempts: 3, batch: 8 }
     }
 
     fn text(metrics: &Metrics) -> String {

@@ -95,6 +95,8 @@ enum Kind {
     Request,
     Call,
     Queue,
+    /// The wait for the model to load on demand.
+    Load,
     Run,
 }
 
@@ -251,10 +253,12 @@ impl Tracer {
             error: None,
             attributes: call.attributes.iter().filter(|(name, _)| *name == MODEL).cloned().collect(),
         };
-        let queue = at_node(Kind::Queue, call.start + one_way, queued);
+        let loading = Duration::from_micros(report.model_load_us.into()).min(queued);
+        let load = (!loading.is_zero()).then(|| at_node(Kind::Load, call.start + one_way, loading));
+        let queue = at_node(Kind::Queue, call.start + one_way + loading, queued.saturating_sub(loading));
         let mut run = at_node(Kind::Run, call.start + one_way + queued, ran);
         run.attributes.push(("lineside.batch", Attribute::Number(report.batch.into())));
-        [call, queue, run].into_iter().for_each(|span| self.send(span));
+        [call, queue, run].into_iter().chain(load).for_each(|span| self.send(span));
     }
 
     /// Ends the span of a generation at its first token.
@@ -351,7 +355,7 @@ mod tests {
         let load = LoadReport::default();
         tracer.traced_response(
             call,
-            &RunReport { node, load, queue_us: 40, run_us: 60, attempts: 2, batch: 3 },
+            &RunReport { node, load, queue_us: 40, model_load_us: 0, run_us: 60, attempts: 2, batch: 3 },
         );
         tracer.traced_request(&request, &record(200));
         let [call, queue, run, request] = <[Span; 4]>::try_from(spans(&tracer)).expect("four hops");

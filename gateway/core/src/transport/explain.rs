@@ -68,8 +68,8 @@ pub fn write_with_upload(
     if let Some(flight) = flight {
         timing.push_str(&format!(", queue;dur={:.3}, run;dur={:.3}", ms(flight.queue_us), ms(flight.run_us)));
     }
-    let (link_us, transfer_us) = flight.map_or((0, 0), |flight| (flight.link_us, flight.transfer_us));
-    for (name, us) in [("upload", upload.as_micros() as u64), ("link", link_us), ("transfer", transfer_us)] {
+    let steps = flight.map(|it| [("link", it.link_us), ("transfer", it.transfer_us), ("load", it.load_us)]);
+    for (name, us) in [("upload", upload.as_micros() as u64)].into_iter().chain(steps.into_iter().flatten()) {
         if us > 0 {
             timing.push_str(&format!(", {name};dur={:.3}", ms(us)));
         }
@@ -109,7 +109,8 @@ mod tests {
     fn the_record_says_who_how_often_and_how_long() {
         let node: NodeId = "00000000000000000000000000000001".parse().expect("an id");
         let load = LoadReport::default();
-        let report = RunReport { node, load, queue_us: 40, run_us: 1_500, attempts: 2, batch: 3 };
+        let report =
+            RunReport { node, load, queue_us: 40, model_load_us: 0, run_us: 1_500, attempts: 2, batch: 3 };
         let mut headers = HeaderMap::from_iter([(RATELIMIT, HeaderValue::from_static("\"client\";r=4;t=1"))]);
         write_with_upload(
             &mut headers,

@@ -72,5 +72,5 @@ async fn push(shard: &Shard, caller: &Caller, sample: &Sample) -> Result<(), Fau
         upload.attach("model.toml".to_owned(), Bytes::from_static(settings)).await?;
     }
     upload.write(Bytes::from_static(sample.file)).await?;
-    upload.finish(PushOptions { inherit: false, force: false }).await.map(drop)
+    upload.finish(PushOptions { inherit: false, force: false, accept: false }).await.map(drop)
 }

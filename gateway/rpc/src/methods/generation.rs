@@ -40,7 +40,7 @@ impl RpcContext<'_> {
         }
         self.ignore(&options.ignored);
         let inference = self.inference(call, logged, &extra);
-        let model = inference.language_model(model.as_deref(), version.as_deref())?;
+        let model = inference.language_model(model.as_deref(), version.as_deref()).await?;
         logged.is_for(model.name.as_str());
         let request = GenerationRequest::new(&model, &options, &prompt)?;
         let text = inference.generate(request).await.map_err(|error| self.failed(logged, error))?;

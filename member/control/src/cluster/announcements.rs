@@ -1,9 +1,10 @@
 //! Announces changes in this member's load, models and epoch by gossip.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use lineside_discovery::Discovery;
 use lineside_node::Node;
+use lineside_wire::ModelState;
 use tokio::time::{Instant, sleep};
 
 use super::local_member::LocalMember;
@@ -23,6 +24,7 @@ pub async fn announce_changes(
     local: Arc<LocalMember>,
     node: Option<Node>,
     discovery: Discovery,
+    caught_up: impl Future<Output = ()>,
 ) -> &'static str {
     let Some(node) = node else {
         // A gateway by itself has no models and no load of its own.
@@ -33,20 +35,25 @@ pub async fn announce_changes(
         }
     };
     let mut changed = node.changed();
-    let mut announced_ready = false;
+    let (mut announced_ready, mut has_caught_up) = (false, false);
+    let mut caught_up = pin!(caught_up);
     let mut seen = None;
     let mut next_list = Instant::now();
     loop {
         // Read readiness first, so that the announced model list is at least as recent.
-        let is_ready = node.ready();
-        let version = *changed.borrow_and_update();
+        let is_ready = has_caught_up && node.ready();
+        let version = (*changed.borrow_and_update(), has_caught_up);
         let is_due = next_list <= Instant::now() || (is_ready && !announced_ready);
         let is_new = is_due && seen.replace(version) != Some(version);
         let next = local.change(|state| {
             state.epoch = discovery.epoch();
             state.load = node.load();
             if is_new {
-                state.models = node.models();
+                (state.models, state.model_loads) = (node.models(), node.load_counts());
+                // Until the peers have responded, any of them may have been withdrawn.
+                let untried =
+                    state.models.iter_mut().filter(|it| !has_caught_up && it.state == ModelState::Ready);
+                untried.for_each(|model| model.state = ModelState::Loading);
                 let count = u32::try_from(state.models.len()).unwrap_or(u32::MAX);
                 next_list = Instant::now() + LIST_INTERVAL_PER_MODEL.saturating_mul(count);
             }
@@ -66,6 +73,7 @@ pub async fn announce_changes(
         tokio::select! {
             () = sleep(LOAD_INTERVAL) => {}
             Ok(()) = changed.changed() => {}
+            () = &mut caught_up, if !has_caught_up => has_caught_up = true,
         }
     }
 }

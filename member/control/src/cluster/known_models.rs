@@ -31,7 +31,8 @@ pub(super) fn without_removed(roster: Arc<Roster>, desired: &DesiredState) -> Ar
     Arc::new(Roster::new(list))
 }
 
-/// Returns the roster's models, and as unavailable those that were pushed, or whose nodes have left.
+/// Returns the roster's models, and as unavailable those that were pushed, or whose nodes have left. A withdrawn version
+/// that a node still lists is left out once its replacement takes requests.
 pub(super) fn known_models(roster: &Roster, desired: &DesiredState) -> Arc<[ModelInfo]> {
     let names = BTreeSet::from_iter(roster.models().iter().map(|model| &model.name));
     // Revoking a node is how an operator gives up the files in its repository.
@@ -43,10 +44,17 @@ pub(super) fn known_models(roster: &Roster, desired: &DesiredState) -> Arc<[Mode
         .map(|model| (&model.name, model.version));
     let missing = left.chain(desired.models().filter_map(pushed)).filter(|(name, _)| !names.contains(name));
     let missing = BTreeSet::from_iter(missing);
-    if missing.is_empty() {
+    let is_replaced = |model: &ModelInfo| {
+        let is_active = |it: &ModelInfo| desired.state(&it.name, it.version) == VersionState::Active;
+        let mut others = roster.models().iter().filter(|other| other.name == model.name);
+        model.takes_requests()
+            && !is_active(model)
+            && others.any(|other| other.takes_requests() && is_active(other))
+    };
+    if missing.is_empty() && !roster.models().iter().any(is_replaced) {
         return roster.shared_models();
     }
-    let mut models = roster.models().to_vec();
+    let mut models = Vec::from_iter(roster.models().iter().filter(|model| !is_replaced(model)).cloned());
     models.extend(missing.into_iter().map(|(name, version)| ModelInfo {
         name: name.clone(),
         version,

@@ -125,7 +125,7 @@ impl ClusterState {
             desired: watch::Sender::default(),
             context,
         };
-        cluster_state.update_balancer(&whole);
+        cluster_state.update_balancer(&whole, &DesiredState::default());
         Arc::new(cluster_state)
     }
 
@@ -160,7 +160,7 @@ impl ClusterState {
         let usable = without_models_of(&unreachable, &roster);
         let desired = Arc::clone(&self.desired.borrow());
         let whole = without_removed(with_awaited(&usable, &self.context), &desired);
-        self.update_balancer(&whole);
+        self.update_balancer(&whole, &desired);
         self.snapshot.store(Arc::new(Snapshot {
             view,
             overrides,
@@ -209,9 +209,10 @@ impl ClusterState {
         overrides
     }
 
-    fn update_balancer(&self, roster: &Roster) {
+    fn update_balancer(&self, roster: &Roster, desired: &DesiredState) {
         if let Some(balancer) = &self.balancer {
-            balancer.update(roster.nodes(), Instant::now().into_std());
+            let nodes = roster.nodes_without(|model| !desired.may_serve(&model.name, model.version));
+            balancer.update(nodes, Instant::now().into_std());
             balancer.describe_models(roster);
         }
     }

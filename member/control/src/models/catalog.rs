@@ -15,12 +15,12 @@ use lineside_distribution::{
     Plan, Store, StoredCopy, Wanted, plan, release_warnings,
 };
 use lineside_member_config::Config;
-use lineside_node::{ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles};
+use lineside_node::{
+    ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles, VersionId,
+};
 use lineside_wire::{
     COPIES_MAX, ContentHash, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId,
-    Severity, SharedModels, SharedPipeline, Standing, problem,
-    versions::{DesiredPage, RolloutOutcome},
-    wall_clock,
+    Severity, SharedModels, SharedPipeline, Standing, problem, versions::RolloutOutcome, wall_clock,
 };
 use tokio::time::Instant;
 
@@ -28,7 +28,7 @@ use super::{
     COPIES_DIRECTORY, PieceServer,
     desired::Records,
     loads::{ModelLoads, ServingVersion},
-    pipelines::{LocalPipelines, outdated_pins},
+    pipelines::{LocalPipelines, describe_format, outdated_pins},
     repository::{LateRollouts, idle, stamped},
     requests::Reply,
     server::{Request, VersionSource},
@@ -56,8 +56,10 @@ pub(crate) struct Situation {
     pub versions: Option<Arc<Vec<RepositoryVersion>>>,
     /// Newly fetched replicas.
     pub(crate) arrived: Vec<StoredCopy>,
-    /// Another member's desired state.
-    pub heard: Vec<DesiredPage>,
+    /// The desired state, with what the other members have contributed.
+    pub heard: Arc<DesiredState>,
+    /// The withdrawn versions that still respond here.
+    pub(crate) outgoing: Vec<VersionId>,
     /// How the local node's canaries ended.
     pub(crate) outcomes: Vec<RolloutOutcome>,
     /// Whether the desired states of all members have been fetched.
@@ -102,7 +104,7 @@ pub(crate) struct Decision {
 pub struct Catalog {
     pub(super) own: NodeId,
     memory_bytes: u64,
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     /// The user-managed model repository.
     repository: PathBuf,
     /// The directory with this member's audit log.
@@ -116,7 +118,7 @@ pub struct Catalog {
     /// The last published desired state, and its hash.
     published: Option<(Arc<DesiredState>, ContentHash)>,
     /// Every version in the repository, as last seen.
-    versions: Arc<Vec<RepositoryVersion>>,
+    pub(super) versions: Arc<Vec<RepositoryVersion>>,
     late_rollouts: LateRollouts,
     /// The manifests of the versions in the repository.
     manifests: BTreeMap<VersionKey, HashedVersion>,
@@ -160,7 +162,7 @@ impl Catalog {
             repository: std::fs::canonicalize(config.models_dir()).unwrap_or_else(|_| config.models_dir()),
             log: state_directory(config),
             store,
-            stored,
+            stored: stored.into_iter().map(with_own_placement).collect(),
             known,
             manifests: BTreeMap::new(),
             loads: ModelLoads::default(),
@@ -179,8 +181,13 @@ impl Catalog {
 
     /// Returns the node's initial models, before any peer is known.
     pub fn at_start(&self) -> ClusterModels {
-        let copies: Vec<_> = self.stored.iter().map(|stored| stored.copy.clone()).collect();
+        let copies: Vec<_> = self.stored.iter().map(|stored| self.placed(stored.copy.clone())).collect();
         self.cluster_models(&plan(self.own(&copies, &[], &BTreeMap::new(), false), &[]), &BTreeSet::new())
+    }
+
+    /// The desired state as it was stored.
+    pub fn desired(&self) -> DesiredState {
+        self.records.desired.clone()
     }
 
     fn own<'a>(
@@ -212,7 +219,7 @@ impl Catalog {
         let Situation { roster, files, models, requests, server, is_settled, usage, now, .. } = situation;
         let in_repository = stamped(&self.versions);
         self.records.files.observe(&in_repository, &self.records.desired);
-        situation.heard.iter().for_each(|page| self.records.desired.merge_page(page));
+        self.records.desired.merge_state(&situation.heard);
         let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
         // Wait for the desired state: earlier releases relay a rollback as a removal, which would delete files.
         if situation.is_synced {
@@ -227,6 +234,7 @@ impl Catalog {
             let inventory = Inventory::new(self.own, &copies, &idle, &members);
             self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
             self.record_outcomes(situation.outcomes, &copies, &roster);
+            self.record_places(&serving, &models);
         }
         let is_hashed = |name: &ModelName| {
             let mut own = files.iter().filter(|files| !files.is_copy && files.name == *name);
@@ -292,11 +300,13 @@ impl Catalog {
             &machines(&members, self.own),
             &name_of,
         );
-        let outdated_pins =
-            outdated_pins(&shared, &machines(&members, self.own), &roster, &self.records.desired);
+        let others = machines(&members, self.own);
+        let outdated_pins = outdated_pins(&shared, &others, &roster, &self.records.desired);
+        let mut cluster = ClusterModels { outdated_pins, ..self.cluster_models(&plan, &late) };
+        self.withdraw(&mut cluster, &models, &situation.outgoing, (&shared, &others));
         Decision {
             shared,
-            cluster: ClusterModels { outdated_pins, ..self.cluster_models(&plan, &late) },
+            cluster,
             sources: self.sources(),
             problem,
             diagnostics: [diagnostics, plan.diagnostics, warnings]
@@ -322,7 +332,7 @@ impl Catalog {
     fn ingest(&mut self, Situation { arrived, versions, server, .. }: &mut Situation) {
         for arrived in arrived.drain(..) {
             self.stored.retain(|stored| stored.repository != arrived.repository);
-            self.stored.push(arrived);
+            self.stored.push(with_own_placement(arrived));
         }
         if let Some(versions) = versions.take() {
             self.versions = versions;
@@ -407,8 +417,8 @@ impl Catalog {
             let manifest = Manifest::of_files(&all).inspect_err(|error| {
                 tracing::warn!(model = %files.name, version = %files.version, %error, "a model is not shared");
             });
-            // A version that failed to hash is retried when its files change.
-            let manifest = manifest.ok().map(Arc::new);
+            // A version that failed to hash, or changed meanwhile, is retried when the node has loaded the change.
+            let manifest = manifest.ok().filter(|_| files.are_current()).map(Arc::new);
             self.manifests
                 .insert(key(files), HashedVersion { source: Arc::clone(files), files: all, manifest });
             left = left.saturating_sub(files.bytes());
@@ -478,19 +488,19 @@ impl Catalog {
                 serves: true,
                 why_more,
             };
-            self.pipelines.describe(&mut entry, manifest.document());
+            entry = self.placed(entry);
+            describe_format(&mut entry, manifest.document());
             copies.push(entry);
         }
         for stored @ StoredCopy { copy, .. } in &self.stored {
             let serving = files.iter().find(|files| belongs_to(files, stored));
             let memory_bytes = memory(&copy.name, copy.version).max(copy.memory_bytes);
-            let mut entry = ModelCopy { memory_bytes, serves: serving.is_some(), ..copy.clone() };
-            // The version's own settings determine its replica count and placement.
+            let mut entry =
+                self.placed(ModelCopy { memory_bytes, serves: serving.is_some(), ..copy.clone() });
             if let Some(files) = serving {
                 (entry.copies, entry.why_more) = self.loads.copies(&copy.name, files.copies);
-                entry.place.clone_from(&files.place);
             }
-            self.pipelines.describe(&mut entry, stored.manifest.document());
+            describe_format(&mut entry, stored.manifest.document());
             copies.push(entry);
         }
         copies
@@ -535,11 +545,7 @@ impl Catalog {
                 repository: stored.repository.clone(),
             });
         let copies = copies.filter(|copy| !late.contains(&(copy.name.clone(), copy.version)));
-        ClusterModels {
-            copies: copies.collect(),
-            withheld: self.withheld(&self.versions, late),
-            ..ClusterModels::default()
-        }
+        ClusterModels { copies: copies.collect(), withheld: self.withheld(late), ..ClusterModels::default() }
     }
 
     fn sources(&self) -> BTreeMap<ContentHash, VersionSource> {
@@ -553,6 +559,15 @@ impl Catalog {
         });
         stored.chain(by_hand).map(|source| (source.manifest.hash(), source)).collect()
     }
+}
+
+/// Gives a replica the `copies` and `place` of its own settings. Reads the disk.
+pub(super) fn with_own_placement(mut stored: StoredCopy) -> StoredCopy {
+    let StoredCopy { copy, repository, .. } = &mut stored;
+    if let Some(placement) = lineside_node::version_placement(repository, copy.name.clone(), copy.version) {
+        (copy.copies, copy.place) = placement;
+    }
+    stored
 }
 
 /// Whether the served `files` belong to this replica.

@@ -1,25 +1,36 @@
-//! The desired state of models on this member: its file, and its exchange with the other members.
+//! This member's copy of the desired state of models. Every member has one, and only those that share models store it.
+//!
+//! A member that has just started or stalled is *behind*: it holds its node's calls until it has asked its peers. A
+//! command waits for every member that responds, so no other member can have missed a change that was confirmed.
+
+mod catch_up;
+mod exchange;
+mod gate;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
     io,
     path::Path,
-    sync::Arc,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use lineside_balancer::Roster;
 use lineside_disk::{self as disk, SECRET_MODE};
-use lineside_distribution::{DESIRED_MODELS_MAX, DesiredState, LocalFiles};
-use lineside_mesh::{Destination, Mesh, Outbound};
-use lineside_wire::{
-    ContentHash, DesiredParams, MemberRow, ModelName, NodeId, Standing, decode_part, method,
-    versions::DesiredPage,
-};
+use lineside_distribution::{DesiredState, LocalFiles};
+use lineside_mesh::Mesh;
+use lineside_node::{Node, VersionId};
+use lineside_wire::{DesiredParams, NodeId, UsedModel, versions::DesiredPage};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep,
+};
 
-use super::push_targets;
+pub use self::exchange::{ask_desired, await_withdrawal};
+use self::{exchange::Exchange, gate::Gate};
+use super::catalog::now_ms;
 use crate::cluster::state::ClusterState;
 
 /// The file name, in the replica directory.
@@ -28,14 +39,10 @@ const FILE: &str = "desired.json";
 /// Enough for every model with all its versions and its whole history.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// Timeout for one member's whole state. Commands wait meanwhile.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member that has not run for this long is behind.
+const LEASE: Duration = Duration::from_secs(1);
 
-/// Delay before retrying a member whose state could not be fetched.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
-
-/// How many merged state hashes are remembered: one per member of the largest cluster.
-const MERGED_MAX: usize = 256;
+const RENEW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,124 +68,140 @@ impl Records {
     }
 }
 
-/// Fetches the desired states that other members announce and this one has not merged.
-pub(super) struct DesiredSync {
-    own: NodeId,
-    mesh: Mesh,
-    /// Hashes of the states that the local state already includes.
-    merged: VecDeque<ContentHash>,
-    /// Members whose state could not be fetched, and when.
-    failed: Vec<(NodeId, Instant)>,
-    /// Live members that have not announced their desired state, and since when.
-    unannounced: BTreeMap<NodeId, Instant>,
+/// The desired state as far as this member has heard of it, which its node and its gateway enforce.
+pub struct Desired {
+    state: watch::Sender<Arc<DesiredState>>,
+    /// When this member was last known not to be behind. The wall clock also counts while a machine is suspended.
+    current_at_ms: AtomicU64,
+    caught_up: Notify,
+    gate: Option<Mutex<Gate>>,
+    exchange: Mutex<Exchange>,
+    /// Signals that a peer's state has been merged, or could not be fetched.
+    pub(super) fetched: Notify,
 }
 
-impl DesiredSync {
-    pub(super) const fn new(own: NodeId, mesh: Mesh) -> Self {
-        Self { own, mesh, merged: VecDeque::new(), failed: Vec::new(), unannounced: BTreeMap::new() }
+/// How a member reaches its peers.
+pub struct Peers {
+    pub own: NodeId,
+    pub mesh: Mesh,
+    pub cluster_state: Arc<ClusterState>,
+    /// Whether it was given addresses of members, whose ids it may not know yet.
+    pub has_seeds: bool,
+}
+
+impl Desired {
+    /// Starts behind. `stored` is the catalogue's state, if this member shares its models.
+    pub fn new(node: Option<Node>, stored: Option<DesiredState>) -> Arc<Self> {
+        let shares = stored.is_some();
+        let state = Arc::new(stored.unwrap_or_default());
+        let desired = Self {
+            gate: node.map(|node| Mutex::new(Gate::new(node, shares, &state))),
+            state: watch::Sender::new(state),
+            current_at_ms: AtomicU64::new(0),
+            caught_up: Notify::new(),
+            exchange: Mutex::default(),
+            fetched: Notify::new(),
+        };
+        desired.update_gate(|_| ());
+        Arc::new(desired)
     }
 
-    /// Records that the local state includes the state with this hash.
-    pub(super) fn mark_merged(&mut self, digest: ContentHash) {
-        self.merged.retain(|merged| *merged != digest);
-        self.merged.push_front(digest);
-        self.merged.truncate(MERGED_MAX);
+    pub fn get(&self) -> Arc<DesiredState> {
+        Arc::clone(&self.state.borrow())
     }
 
-    /// Fetches a single unmerged state. Merging it usually makes fetching the others unnecessary.
-    pub(super) async fn fetch(&mut self, roster: &Roster) -> Vec<DesiredPage> {
-        self.failed.retain(|(_, at)| at.elapsed() < RETRY_AFTER);
-        let Some((row, digest)) = self.next(roster) else { return Vec::new() };
-        let to = Destination { node: row.node, address: row.address };
-        match timeout(FETCH_TIMEOUT, self.pages(to)).await.unwrap_or_else(|_| Err("timeout".to_owned())) {
-            Ok(pages) => {
-                self.mark_merged(digest);
-                pages
+    /// Whether this member may have missed a change, because it has just started or stalled.
+    pub fn is_behind(&self) -> bool {
+        has_lapsed(self.current_at_ms.load(Ordering::Acquire))
+    }
+
+    /// Waits until this member is not behind, which takes a round trip, or a few seconds if no peer responds.
+    pub async fn caught_up(&self) {
+        loop {
+            let caught_up = self.caught_up.notified();
+            if !self.is_behind() {
+                return;
             }
-            Err(reason) => {
-                tracing::debug!(node = %row.node, reason, "a member's desired state did not arrive");
-                self.failed.push((row.node, Instant::now()));
-                Vec::new()
+            caught_up.await;
+        }
+    }
+
+    /// Responds to `models.desired`.
+    pub fn page(&self, params: &DesiredParams) -> DesiredPage {
+        let mut page = self.get().page_with_outcomes(params);
+        let is_listed = |id: &VersionId| page.models.iter().any(|model| model.name == id.name);
+        let outgoing = self.outgoing().into_iter().filter(is_listed);
+        page.outgoing = outgoing.map(|id| UsedModel { name: id.name, version: Some(id.version) }).collect();
+        page.is_behind = self.is_behind();
+        page
+    }
+
+    /// Returns the withdrawn versions that still respond here, until their replacements have loaded.
+    pub(super) fn outgoing(&self) -> Vec<VersionId> {
+        self.gate.as_ref().map(|gate| lock(gate).outgoing()).unwrap_or_default()
+    }
+
+    /// Changes the state, and enforces the result before anything can report it.
+    pub(super) fn merge(&self, merge: impl FnOnce(&mut DesiredState)) {
+        let mut state = DesiredState::clone(&self.get());
+        merge(&mut state);
+        if state != **self.state.borrow() {
+            self.state.send_replace(Arc::new(state));
+            self.update_gate(|gate| gate.node.set_rollout_outcomes(self.get().outcomes().cloned().collect()));
+        }
+    }
+
+    /// Records that the node has been given the models that follow from this state.
+    pub(super) fn set_planned(&self, state: Arc<DesiredState>) {
+        self.update_gate(|gate| gate.planned = Some(state));
+    }
+
+    fn update_gate(&self, change: impl FnOnce(&mut Gate)) {
+        if let Some(mut gate) = self.gate.as_ref().map(lock) {
+            change(&mut gate);
+            gate.update(&self.get(), self.is_behind());
+        }
+    }
+
+    /// Keeps the state up to date, until it is aborted.
+    pub async fn follow(self: Arc<Self>, peers: Peers) -> &'static str {
+        let mut states = self.state.subscribe();
+        let publish = async {
+            loop {
+                peers.cluster_state.set_desired(Arc::clone(&states.borrow_and_update()));
+                // Cannot fail, because `self` owns the sender.
+                drop(states.changed().await);
+            }
+        };
+        tokio::select! {
+            ended = publish => ended,
+            ended = self.renew(&peers) => ended,
+            ended = self.fetch_announced(&peers) => ended,
+        }
+    }
+
+    async fn renew(&self, peers: &Peers) -> &'static str {
+        loop {
+            // Read first, so that a stall after the check shows at the next one.
+            let mut now = now_ms();
+            if self.is_behind() {
+                self.update_gate(|_| ());
+                now = Box::pin(self.catch_up(peers)).await;
+            }
+            self.current_at_ms.store(now, Ordering::Release);
+            self.caught_up.notify_waiters();
+            sleep(RENEW_INTERVAL).await;
+            if self.gate.as_ref().is_some_and(|gate| lock(gate).follows_node()) {
+                self.update_gate(|_| ());
             }
         }
     }
-
-    /// Whether another state can be fetched now.
-    pub(super) fn has_more(&self, roster: &Roster) -> bool {
-        self.next(roster).is_some()
-    }
-
-    /// Whether the state of every responsive member has been merged.
-    pub(super) fn is_complete(&mut self, roster: &Roster) -> bool {
-        // A greeting that was too long has revision 0, and leaves the shared models out.
-        let is_truncated = |row: &MemberRow| row.member.as_ref().is_none_or(|member| member.revision == 0);
-        let since = |node| (node, self.unannounced.get(&node).copied().unwrap_or_else(Instant::now));
-        self.unannounced =
-            self.others(roster).filter(|row| is_truncated(row)).map(|row| since(row.node)).collect();
-        // There may be no path to such a member. Like one whose fetch fails, it is merged later.
-        !self.has_more(roster) && self.unannounced.values().all(|since| FETCH_TIMEOUT <= since.elapsed())
-    }
-
-    fn others<'a>(&self, roster: &'a Roster) -> impl Iterator<Item = &'a MemberRow> + use<'a> {
-        let own = self.own;
-        roster.rows().iter().filter(move |row| row.node != own && row.state.parse() == Ok(Standing::Alive))
-    }
-
-    fn next<'a>(&self, roster: &'a Roster) -> Option<(&'a MemberRow, ContentHash)> {
-        let due = self.others(roster).filter(|row| self.failed.iter().all(|(node, _)| *node != row.node));
-        let mut announced = due.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_ref()?.desired?)));
-        announced.find(|(_, digest)| !self.merged.contains(digest))
-    }
-
-    async fn pages(&self, to: Destination) -> Result<Vec<DesiredPage>, String> {
-        let (mut pages, mut models, mut after) = (Vec::new(), 0, None);
-        while models < DESIRED_MODELS_MAX {
-            let page = page(&self.mesh, to, DesiredParams { model: None, after }).await?;
-            after = page.models.last().filter(|_| page.more).map(|model| model.name.clone());
-            models += page.models.len();
-            pages.push(page);
-            if after.is_none() {
-                break;
-            }
-        }
-        Ok(pages)
-    }
 }
 
-async fn page(mesh: &Mesh, to: Destination, params: DesiredParams) -> Result<DesiredPage, String> {
-    let reply = mesh.call(to, Outbound::new(method::MODELS_DESIRED, params)).await;
-    decode_part(&reply.map_err(|error| error.to_string())?.result).map_err(|fault| fault.message)
+fn has_lapsed(since_ms: u64) -> bool {
+    LEASE <= Duration::from_millis(now_ms().abs_diff(since_ms))
 }
 
-/// Fetches a model's desired state from the first of the [`push_targets`] that keeps the outcomes of canaries.
-pub async fn ask_desired<'a>(
-    mesh: &Mesh,
-    rows: &'a [MemberRow],
-    name: &ModelName,
-) -> Option<(&'a MemberRow, DesiredPage)> {
-    for row in push_targets(rows) {
-        let to = Destination { node: row.node, address: row.address };
-        let params = DesiredParams { model: Some(name.clone()), after: None };
-        // After a failure the caller asks the first member itself, and reports its error.
-        let page = timeout(FETCH_TIMEOUT, page(mesh, to, params)).await.ok()?.ok()?;
-        if page.outcomes.is_some() {
-            return Some((row, page));
-        }
-    }
-    None
-}
-
-/// Keeps a copy of the desired state for a gateway that distributes no models, until it is aborted.
-pub async fn follow_desired(own: NodeId, mesh: Mesh, cluster_state: Arc<ClusterState>) -> &'static str {
-    let (mut sync, mut desired) = (DesiredSync::new(own, mesh), Arc::<DesiredState>::default());
-    let mut members = cluster_state.changed();
-    loop {
-        let pages = sync.fetch(&cluster_state.roster()).await;
-        if pages.is_empty() {
-            drop(timeout(RETRY_AFTER, members.changed()).await);
-        } else {
-            pages.iter().for_each(|page| Arc::make_mut(&mut desired).merge_page(page));
-            cluster_state.set_desired(Arc::clone(&desired));
-        }
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,7 +17,6 @@ use tokio::{
 use super::{
     Catalog, PieceServer,
     catalog::{Decision, Situation},
-    desired::DesiredSync,
     fetcher::Fetcher,
     fetches::Fetches,
     requests::Reply,
@@ -85,7 +84,7 @@ impl ModelSharing {
         let mut members = cluster_state.changed();
         let mut models = node.changed();
         let own = local.state().node;
-        let mut sync = DesiredSync::new(own, mesh.clone());
+        let desired = Arc::clone(&server.desired);
         let (store, files) = (catalog.store.clone(), FileWorker::default());
         let mut fetches = Fetches::new(Fetcher { own, mesh, store, server: Arc::clone(&server), files });
         let mut arrived = Vec::new();
@@ -99,9 +98,8 @@ impl ModelSharing {
             if roster.rows().iter().any(is_missing) {
                 missing_at = Instant::now();
             }
-            let heard = sync.fetch(&roster).await;
             models.borrow_and_update();
-            let is_synced = sync.is_complete(&roster) && is_listed;
+            let is_synced = desired.is_complete(&roster, own) && is_listed;
             let situation = Situation {
                 roster: Arc::clone(&roster),
                 files: node.version_files(),
@@ -112,7 +110,8 @@ impl ModelSharing {
                 usage: (node.usage(), node.load().slots),
                 now: Instant::now(),
                 arrived: std::mem::take(&mut arrived),
-                heard,
+                heard: desired.get(),
+                outgoing: desired.outgoing(),
                 outcomes: node.rollout_outcomes(),
                 is_synced,
                 requests: std::mem::take(&mut pending),
@@ -136,13 +135,13 @@ impl ModelSharing {
             };
             pending.extend(decision.waiting);
             // Before the node gets a version's files, so that it knows how their canary ended.
-            if let Some(desired) = &decision.desired {
-                node.set_rollout_outcomes(desired.outcomes().cloned().collect());
-                cluster_state.set_desired(Arc::clone(desired));
+            if let Some(state) = &decision.desired {
+                desired.merge(|heard| heard.merge_state(state));
             }
-            server.publish(decision.sources, decision.desired);
-            decision.shared.desired.into_iter().for_each(|digest| sync.mark_merged(digest));
+            server.publish(decision.sources);
+            decision.shared.desired.into_iter().for_each(|digest| desired.mark_merged(digest));
             node.set_cluster_models(&decision.cluster);
+            decision.desired.into_iter().for_each(|state| desired.set_planned(state));
             fetches.follow(decision.fetch, &roster);
             fetches.announce_partial(&mut decision.shared);
             problem.store(decision.problem.or(fetches.problem()).map(Arc::new));
@@ -152,7 +151,7 @@ impl ModelSharing {
                 discovery.own(state);
             }
             decision.replies.into_iter().for_each(Reply::send);
-            if decision.is_unfinished || sync.has_more(&roster) {
+            if decision.is_unfinished {
                 // Hashing many files takes minutes, but commands need a response within seconds.
                 while let Ok(request) = requests.try_recv() {
                     pending.push(request);
@@ -172,6 +171,7 @@ impl ModelSharing {
             };
             tokio::select! {
                 Some(request) = requests.recv(), if pending.len() < requests.max_capacity() => pending.push(request),
+                () = desired.fetched.notified() => {}
                 changed = changed => if changed.is_err() { return "the node" },
                 () = fetches.run(&mut arrived, pause) => {}
             }

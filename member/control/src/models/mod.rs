@@ -14,6 +14,7 @@ mod driver;
 mod fetcher;
 mod fetches;
 mod inherit;
+mod known_bad;
 mod legacy;
 mod loads;
 mod needs;
@@ -27,15 +28,17 @@ mod rollback_check;
 pub mod rollouts;
 mod server;
 mod signatures;
+mod withdrawals;
 
 use lineside_disk as disk;
 use lineside_member_config::Config;
 
 use crate::data_dir::state_directory;
 pub use catalog::{Catalog, is_by_removal};
-pub use desired::{ask_desired, follow_desired};
+pub use desired::{Desired, Peers, ask_desired, await_withdrawal};
 pub use driver::{ModelSharing, SharingProblem, on_thread};
 pub use inherit::Inheritance;
+pub use known_bad::{KnownBadOrder, KnownBadParts};
 pub use legacy::legacy_models;
 pub use needs::{Follower, Need};
 pub use pins::{keep_station_pins, lacks_version, station_pins};

@@ -28,7 +28,13 @@ impl Catalog {
                 .filter_map(decided)
                 .map(|it| (member.node, manifest(&it, &shared.copies), it))
         });
-        for (node, manifest, mut outcome) in own.chain(listed) {
+        // A node that was off takes a version for a superseded canary without loading it, although it serves elsewhere.
+        let is_outdated = |outcome: &RolloutOutcome| {
+            let mut own =
+                roster.models().iter().filter(|it| it.name == outcome.name && it.version == outcome.version);
+            outcome.rollout.content.is_empty() && own.any(ModelInfo::takes_requests)
+        };
+        for (node, manifest, mut outcome) in own.chain(listed).filter(|(.., outcome)| !is_outdated(outcome)) {
             // A file in a repository is announced only while it serves, and may differ on any member but its source.
             let entry = desired.entry(&outcome.name, outcome.version).filter(|entry| entry.source == node);
             outcome.manifest = manifest.or_else(|| entry?.manifest);

@@ -36,17 +36,6 @@ impl LocalPipelines {
         }
     }
 
-    /// Completes the placement in the announcement of a version with these files.
-    pub(super) fn describe(&self, copy: &mut ModelCopy, files: &ModelManifest) {
-        if let Some(Some(needs)) = self.stored.get(&copy.manifest).filter(|_| !copy.serves) {
-            copy.copies = needs.copies;
-            copy.place.clone_from(&needs.place);
-        }
-        if !files.has_graph() {
-            restrict_to_new_formats(copy);
-        }
-    }
-
     /// The pipelines that serve here, and those that are the newest version here and so are about to. Reads the disk.
     pub(super) fn announced(
         &self,
@@ -73,6 +62,13 @@ impl LocalPipelines {
         let files = files.filter_map(|file| Some(shared(&file.name, file.version, &file.pipeline()?)));
         // A serving pipeline's file may have been corrupted or changed since it was loaded.
         announced(replicas.chain(files).chain(loaded).collect())
+    }
+}
+
+/// Completes the placement in the announcement of a version with these files.
+pub(super) fn describe_format(copy: &mut ModelCopy, files: &ModelManifest) {
+    if !files.has_graph() {
+        restrict_to_new_formats(copy);
     }
 }
 

@@ -8,7 +8,7 @@ use lineside_distribution::{Manifest, read_piece};
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound, Reply};
 use lineside_wire::{
     Empty, Fault, FaultCode, MemberRow, ModelName, ModelState, ModelVersion, OfferParams, OfferResult,
-    PIECE_BYTES, PayloadBuilder, PieceParams, Standing, decode_part, method,
+    PIECE_BYTES, PayloadBuilder, PieceParams, Standing, decode_part, method, versions::has_labels,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// Long, because the member's disk may be slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Timeout for an offer with validation, during which the member loads the model.
+/// Timeout for an offer with validation or a replay, during which the member loads the model.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 const PIECES_IN_FLIGHT: usize = 3;
@@ -48,8 +48,12 @@ pub struct Push {
     pub manifest: Arc<Manifest>,
     /// The local files, by manifest path.
     pub files: Arc<BTreeMap<String, PathBuf>>,
+    /// The `place` in its settings.
+    pub place: String,
     /// Whether the member rejects a version that does not load, or that lacks a task of its predecessor.
     pub validate: bool,
+    /// Whether it takes over without a replay of the known bad parts.
+    pub accept: bool,
 }
 
 /// Returns the members that accept pushes and other model commands, in the order in which to try them.
@@ -75,7 +79,7 @@ impl Push {
     /// it.
     ///
     /// # Errors
-    /// No member supports the version.
+    /// No member supports the version, or has the labels of its `place`.
     pub fn targets<'a>(&self, rows: &'a [MemberRow]) -> Result<Vec<&'a MemberRow>, PushError> {
         let has_graph = self.manifest.document().has_graph();
         let is_upgraded = |row: &MemberRow| {
@@ -84,15 +88,28 @@ impl Push {
         let mut targets = push_targets(rows);
         targets.retain(|row| has_graph || is_upgraded(row));
         if targets.is_empty() {
-            let text =
-                "no running member with model distribution (node.share) has a release that can load it";
+            let text = "no running member with model distribution (node.share) has a release that can load it: upgrade one";
             return Err(PushError::Refused(Fault::new(FaultCode::ModelUnavailable, text)));
         }
-        // Only a member that has loaded the model can start a canary beside it.
+        let is_placed = |row: &MemberRow| {
+            let shared = row.member.as_ref().and_then(|member| member.shared.as_ref());
+            shared.is_some_and(|shared| has_labels(&shared.labels, &self.place))
+        };
+        // A member that is off counts: the version waits for it.
+        if !rows.iter().any(|row| is_placed(row) && row.state.parse() != Ok(Standing::Revoked)) {
+            let text = format!(
+                "its settings say place = {:?}, and no node that shares models has these labels: correct that, or set \
+                 member.labels; `lineside members` shows them",
+                self.place
+            );
+            return Err(PushError::Refused(Fault::new(FaultCode::InvalidRequest, text)));
+        }
+        // Only a member that may load the version can validate it, and only beside the serving one as a canary.
         targets.sort_by_key(|row| {
             let mut models = row.member.iter().flat_map(|member| &member.models);
             (
                 !is_upgraded(row),
+                !is_placed(row),
                 !models.any(|model| model.name == self.name && model.state == ModelState::Ready),
             )
         });
@@ -142,12 +159,22 @@ impl Push {
     ) -> Result<OfferResult, PushError> {
         let mut call = Outbound::new(
             method::MODELS_OFFER,
-            OfferParams { name: self.name.clone(), version, by: self.by.clone(), validate: self.validate },
+            OfferParams {
+                name: self.name.clone(),
+                version,
+                by: self.by.clone(),
+                validate: self.validate,
+                accept: self.accept,
+            },
         );
         call.payload.push(self.manifest.document().to_payload());
-        let reply =
-            call_with_timeout(mesh, to, call, if self.validate { VALIDATION_TIMEOUT } else { CALL_TIMEOUT })
-                .await?;
+        let reply = call_with_timeout(
+            mesh,
+            to,
+            call,
+            if self.validate || !self.accept { VALIDATION_TIMEOUT } else { CALL_TIMEOUT },
+        )
+        .await?;
         decode_part(&reply.result).map_err(PushError::Refused)
     }
 

@@ -94,11 +94,7 @@ impl LateRollouts {
 
 impl Catalog {
     /// The versions of the repository that must not serve.
-    pub(super) fn withheld(
-        &self,
-        versions: &[RepositoryVersion],
-        waiting: &BTreeSet<VersionKey>,
-    ) -> Vec<WithheldVersion> {
+    pub(super) fn withheld(&self, waiting: &BTreeSet<VersionKey>) -> Vec<WithheldVersion> {
         let (desired, files) = (&self.records.desired, &self.records.files);
         let is_legacy = |known: &&KnownVersion| {
             !known.deleted
@@ -108,7 +104,7 @@ impl Catalog {
         let legacy: BTreeSet<_> =
             self.known.versions.iter().filter(is_legacy).map(|known| (&known.name, known.version)).collect();
         let mut explained = BTreeSet::new();
-        let withheld = versions.iter().rev().filter_map(|RepositoryVersion { name, version, .. }| {
+        let withheld = self.versions.iter().rev().filter_map(|RepositoryVersion { name, version, .. }| {
             let state = files.withheld(desired, name, *version);
             let is_removed = state.map_or(legacy.contains(&(name, *version)), |state| state == VersionState::Removed);
             // Once for each model: its versions share one line in the list of models.
@@ -118,7 +114,7 @@ impl Catalog {
                      --version {version}`"
                 )
             });
-            let is_withheld = is_removed || state.is_some() || waiting.contains(&(name.clone(), *version));
+            let is_withheld = is_removed || state.is_some() || self.is_misplaced(name, *version) || waiting.contains(&(name.clone(), *version));
             is_withheld.then(|| WithheldVersion { name: name.clone(), version: *version, reason })
         });
         withheld.collect()

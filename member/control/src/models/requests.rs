@@ -17,7 +17,8 @@ use lineside_wire::{
 
 use super::{
     Catalog, PieceServer,
-    catalog::now_ms,
+    catalog::{now_ms, with_own_placement},
+    known_bad::KnownBadOrder,
     needs::{Need, check_placement, check_remainder},
     pipelines::check_push,
     rollback_check::RollbackPlan,
@@ -233,7 +234,10 @@ impl Catalog {
         if let Some(same) =
             existing.available.iter().find(|copy| copy.manifest == hash && is_target(copy.version))
         {
-            return Ok(result(same.version, Vec::new()));
+            let returns = !params.accept && !is_active(&same.version);
+            let order = KnownBadOrder::new(existing.roster, name, same.version, None).filter(|_| returns);
+            return Ok(order
+                .map_or_else(|| result(same.version, Vec::new()), |order| Offered::Unreplayed(None, order)));
         }
         let offered = server.offers_of(hash).into_iter().find(|offered| {
             offered.partial.copy.name == *name
@@ -283,9 +287,15 @@ impl Catalog {
             if params.validate && self.needs_trial(&offered, existing, server)? {
                 return Ok(Offered::Unvalidated(offered, before));
             }
+            let folder = offered.partial.repository().join(name.as_str()).join(number.to_string());
+            if let Some(order) =
+                KnownBadOrder::new(existing.roster, name, number, Some(folder)).filter(|_| !params.accept)
+            {
+                return Ok(Offered::Unreplayed(Some(offered), order));
+            }
             server.end_offer(&offered.partial);
             let stored = offered.partial.finish().map_err(|error| storage_fault(&StoreError::Disk(error)))?;
-            self.stored.push(stored);
+            self.stored.push(with_own_placement(stored));
         }
         Ok(result(number, missing))
     }

@@ -1,27 +1,62 @@
 //! Coordinates canary rollouts: one node's decision applies to all, and none starts before its peers have the version.
+//!
+//! A canary that was copied into the repository first meets the known bad parts, as a pushed one has before.
 
 use std::sync::Arc;
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_balancer::Roster;
-use lineside_node::{Node, RolloutWord};
-use lineside_wire::{MemberRow, MemberState, ModelName, ModelState, ModelVersion, NodeId, Standing};
+use lineside_node::{Node, RolloutWord, VersionFiles, VersionId};
+use lineside_wire::{
+    MemberRow, MemberState, ModelName, ModelState, ModelVersion, NodeId, Standing, versions::has_labels,
+};
 
+use super::{KnownBadOrder, KnownBadParts};
 use crate::cluster::state::ClusterState;
 
 /// For each model with a local rollout, the members that have yet to load the new version.
 type PendingMembers = Vec<(ModelName, Vec<String>)>;
 
 /// Passes the peers' rollout states to the local node on every change, until it is aborted.
-pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -> &'static str {
+pub async fn follow(
+    node: Node,
+    own: NodeId,
+    cluster_state: Arc<ClusterState>,
+    known_bad: Arc<KnownBadParts>,
+) -> &'static str {
     let mut members = cluster_state.changed();
     let mut models = node.changed();
     let mut previous = None;
+    // The canaries' files whose replay has begun, and those whose replay has ended.
+    let (mut begun, mut ended) = (Vec::<Arc<VersionFiles>>::new(), Vec::new());
+    let mut replays = FuturesUnordered::new();
     loop {
         members.borrow_and_update();
         models.borrow_and_update();
         let running = node.rollouts();
         let roster = cluster_state.roster();
-        let now = (peer_rollouts(&roster, own), pending_members(&roster, own, &running), running);
+        let mut files = if running.is_empty() { Vec::new() } else { node.version_files() };
+        files.retain(|files| running.contains(&(files.name.clone(), files.version)));
+        [&mut begun, &mut ended].into_iter().for_each(|known| known.retain(|known| files.contains(known)));
+        for (name, version) in &running {
+            let files = files.iter().find(|files| files.name == *name);
+            let is_cleared = files.is_some_and(|files| files.is_copy || ended.contains(files));
+            node.hold_canary(&VersionId { name: name.clone(), version: *version }, !is_cleared);
+            // The replay finds both versions in the member list.
+            let is_listed = roster
+                .models()
+                .iter()
+                .any(|it| it.name == *name && it.version == *version && !it.is_stable());
+            if let Some(files) = files.filter(|files| is_listed && !is_cleared && !begun.contains(files)) {
+                begun.push(Arc::clone(files));
+                replays.push(replay(
+                    &known_bad,
+                    KnownBadOrder::new(&roster, name, *version, None),
+                    Arc::clone(files),
+                ));
+            }
+        }
+        let now = (peer_rollouts(&roster, own), pending_members(&roster, own, &running, &files), running);
         if previous.as_ref() != Some(&now) {
             node.rollouts_elsewhere(&now.0, &now.1);
             previous = Some(now);
@@ -29,8 +64,29 @@ pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -
         tokio::select! {
             changed = members.changed() => if changed.is_err() { return "the roster" },
             changed = models.changed() => if changed.is_err() { return "the node" },
+            Some((files, objection)) = replays.next() => {
+                if let Some(objection) = objection.filter(|_| node.version_files().contains(&files)) {
+                    node.fail_canary(&VersionId { name: files.name.clone(), version: files.version }, objection);
+                }
+                ended.push(files);
+            }
         }
     }
+}
+
+/// Returns a canary's files, and the objection to them.
+async fn replay(
+    known_bad: &KnownBadParts,
+    order: Option<KnownBadOrder>,
+    files: Arc<VersionFiles>,
+) -> (Arc<VersionFiles>, Option<String>) {
+    let Some(order) = order else { return (files, None) };
+    let objection = Box::pin(known_bad.objection(&order)).await.unwrap_or_else(|error| {
+        // Its verdicts are still compared while it runs.
+        tracing::warn!(model = %order.name, version = %order.version, %error, "cannot replay the known bad parts");
+        None
+    });
+    (files, objection)
 }
 
 /// Returns the other members with their announced states.
@@ -53,9 +109,14 @@ fn peer_rollouts(roster: &Roster, own: NodeId) -> Vec<RolloutWord> {
     peer_rollouts.collect()
 }
 
-/// Returns the members that each rollout waits for. Only those that share models count, since no others get the version
-/// automatically.
-fn pending_members(roster: &Roster, own: NodeId, running: &[(ModelName, ModelVersion)]) -> PendingMembers {
+/// Returns the members that each rollout waits for. Only those that share models and have the labels count, since no
+/// others get the version automatically.
+fn pending_members(
+    roster: &Roster,
+    own: NodeId,
+    running: &[(ModelName, ModelVersion)],
+    files: &[Arc<VersionFiles>],
+) -> PendingMembers {
     let shares = |member: &MemberState| member.shared.is_some() && !member.draining;
     let is_up = |row: &MemberRow| row.state.parse().is_ok_and(Standing::is_present);
     let own_shares = roster.rows().iter().find(|row| row.node == own);
@@ -68,7 +129,9 @@ fn pending_members(roster: &Roster, own: NodeId, running: &[(ModelName, ModelVer
     };
     let pending_for = |(name, version): &(ModelName, ModelVersion)| {
         let others = others(roster, own).filter(|(row, member)| own_shares && is_up(row) && shares(member));
-        let pending_members = others.filter(|(_, member)| lacks(member, name, *version));
+        let place = files.iter().find(|files| files.name == *name).map_or("", |files| &files.place);
+        let pending_members =
+            others.filter(|(_, member)| has_labels(&member.labels, place) && lacks(member, name, *version));
         (name.clone(), pending_members.map(|(row, _)| row.name.clone()).collect())
     };
     running.iter().map(pending_for).collect()
@@ -116,7 +179,7 @@ mod tests {
         let own = rows[0].node;
         let roster = Roster::new(list(rows));
         let name: ModelName = "weld".parse().unwrap();
-        let pending_members = pending_members(&roster, own, &[(name.clone(), ModelVersion(2))]);
+        let pending_members = pending_members(&roster, own, &[(name.clone(), ModelVersion(2))], &[]);
         assert_eq!(pending_members, [(name, vec!["paint".to_owned(), "weld".to_owned()])]);
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -28,6 +28,8 @@ use tokio::{
 };
 
 use super::{
+    Desired,
+    known_bad::{KnownBadOrder, KnownBadParts},
     needs::{Follower, Need, broken_follower},
     rollback_check::RollbackPlan,
 };
@@ -149,6 +151,8 @@ pub enum Offered {
     Result(OfferResult),
     /// All pieces have arrived. To be accepted, the version must load and retain its predecessor's capabilities.
     Unvalidated(Arc<Fetching>, Option<(ModelVersion, Capabilities)>),
+    /// The version would take over, and must first fail the known bad parts. It has an upload unless the cluster has it.
+    Unreplayed(Option<Arc<Fetching>>, KnownBadOrder),
 }
 
 impl Request {
@@ -172,7 +176,9 @@ pub struct PieceServer {
     /// The pushes in progress. Several can have the same content, under different names or versions.
     offered: Mutex<Vec<Arc<Fetching>>>,
     sources: ArcSwap<BTreeMap<ContentHash, VersionSource>>,
-    desired: ArcSwap<DesiredState>,
+    pub(super) desired: Arc<Desired>,
+    /// Set once the member has joined.
+    pub known_bad: OnceLock<Arc<KnownBadParts>>,
     fetching: ArcSwapOption<Fetching>,
     uploads: Mutex<Pace>,
     downloads: Mutex<Pace>,
@@ -185,6 +191,7 @@ impl PieceServer {
     pub fn new(
         node: Node,
         legacy_models: Arc<LegacyModels>,
+        desired: Arc<Desired>,
         bytes_per_second: u64,
     ) -> (Arc<Self>, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
@@ -195,7 +202,8 @@ impl PieceServer {
             requests,
             offered: Mutex::default(),
             sources: ArcSwap::default(),
-            desired: ArcSwap::default(),
+            desired,
+            known_bad: OnceLock::new(),
             fetching: ArcSwapOption::default(),
             uploads: pace(),
             downloads: pace(),
@@ -204,17 +212,14 @@ impl PieceServer {
         (Arc::new(server), receiver)
     }
 
-    /// The desired state that this member has published.
+    /// The desired state, as far as this member has heard of it.
     pub fn desired(&self) -> Arc<DesiredState> {
-        self.desired.load_full()
+        self.desired.get()
     }
 
-    /// Sets what the other members can fetch: the versions here, and the desired state where it has changed.
-    pub fn publish(&self, sources: BTreeMap<ContentHash, VersionSource>, desired: Option<Arc<DesiredState>>) {
+    /// Sets the versions that the other members can fetch.
+    pub fn publish(&self, sources: BTreeMap<ContentHash, VersionSource>) {
         self.sources.store(Arc::new(sources));
-        if let Some(desired) = desired {
-            self.desired.store(desired);
-        }
     }
 
     pub(crate) fn set_fetching(&self, fetching: Option<Arc<Fetching>>) {
@@ -263,12 +268,6 @@ impl PieceServer {
             method::MODELS_PIECES => {
                 let held = self.held(&call);
                 respond(call.reply, held);
-            }
-            method::MODELS_DESIRED => {
-                respond(
-                    call.reply,
-                    decode_part(&call.params).map(|params| self.desired.load().page_with_outcomes(&params)),
-                );
             }
             _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call, Vec::new(), Vec::new()))),
         }
@@ -346,7 +345,7 @@ impl PieceServer {
         needs: &[Need],
         followers: &[Follower],
     ) -> Result<OfferResult, Fault> {
-        let manifest = ModelManifest::from_payload(payload)?;
+        let (manifest, is_forced) = (ModelManifest::from_payload(payload)?, !params.validate);
         loop {
             let request = |answer| Request::Offer {
                 params: params.clone(),
@@ -359,10 +358,42 @@ impl PieceServer {
                 Offered::Result(result) => return Ok(result),
                 Offered::Unvalidated(offered, before) => {
                     self.validate(&offered.partial, before, followers).await?;
+                    params.validate = false;
+                }
+                Offered::Unreplayed(offered, order) => {
+                    Box::pin(self.replay(offered, &order, is_forced)).await?;
+                    (params.validate, params.accept) = (false, true);
                 }
             }
-            params.validate = false;
         }
+    }
+
+    async fn replay(
+        &self,
+        offered: Option<Arc<Fetching>>,
+        order: &KnownBadOrder,
+        is_forced: bool,
+    ) -> Result<(), Fault> {
+        let why = match self.known_bad.get().ok_or_else(shutting_down)?.objection(order).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(objection)) => objection,
+            // It may not load, or give no verdict.
+            Err(_) if is_forced => return Ok(()),
+            Err(error) => format!("it cannot be tried on the known bad parts: {error}"),
+        };
+        if let Some(offered) = offered {
+            self.abandon(&offered.partial).await;
+        }
+        let text = format!(
+            "{why}. `lineside models compare` shows each part; push it all the same with --accept (by HTTP: ?accept=true)"
+        );
+        Err(Fault::new(FaultCode::ModelRejected, text))
+    }
+
+    async fn abandon(&self, partial: &PartialCopy) {
+        self.end_offer(partial);
+        let partial = partial.clone();
+        drop(super::on_thread(move || partial.abandon()).await);
     }
 
     async fn validate(
@@ -391,7 +422,6 @@ impl PieceServer {
             }
             (Ok(_), None) => return Ok(()),
         };
-        self.end_offer(partial);
         let remedy = if broken.is_some() {
             "Change region and model together in the web UI, or set the station's `version` first"
         } else if misfit.is_some() {
@@ -401,8 +431,7 @@ impl PieceServer {
         } else {
             "Correct it"
         };
-        let partial = partial.clone();
-        drop(super::on_thread(move || partial.abandon()).await);
+        self.abandon(partial).await;
         let text = format!("{why}. {remedy}, or push it all the same with --force (by HTTP: ?force=true)");
         Err(Fault::new(FaultCode::InvalidRequest, text))
     }

@@ -19,12 +19,13 @@ const REASON_CHARS_MAX: usize = 400;
 const CONTENT_CHARS_MAX: usize = 64;
 
 impl DesiredState {
-    /// Returns one page of `models.desired`, with the outcomes of its models.
+    /// Returns one page of `models.desired`, with the outcomes and places of its models.
     #[must_use]
     pub fn page_with_outcomes(&self, params: &DesiredParams) -> DesiredPage {
         let DesiredResult { models, more } = self.page(params);
         let outcomes = models.iter().filter_map(|model| self.outcomes.get(&model.name)).flatten().cloned();
         let mut page = DesiredPage::default();
+        page.places = models.iter().flat_map(|model| self.places_of(&model.name)).collect();
         (page.outcomes, page.models, page.more) = (Some(outcomes.collect()), models, more);
         page
     }
@@ -33,9 +34,10 @@ impl DesiredState {
     pub fn merge_page(&mut self, page: &DesiredPage) {
         page.models.iter().for_each(|model| self.merge(model));
         page.outcomes.iter().flatten().for_each(|outcome| self.merge_outcome(outcome.clone()));
+        page.places.iter().for_each(|place| self.merge_place(place.clone()));
     }
 
-    fn merge_outcome(&mut self, mut new: RolloutOutcome) {
+    pub(super) fn merge_outcome(&mut self, mut new: RolloutOutcome) {
         new.rollout.content = new.rollout.content.chars().take(CONTENT_CHARS_MAX).collect();
         new.rollout.reason = new.rollout.reason.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect());
         let all = self.outcomes.entry(new.name.clone()).or_default();

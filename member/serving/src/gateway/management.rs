@@ -10,7 +10,7 @@ use lineside_gateway::management::{Management, Reading, Resources, RollbackCheck
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::fan_out::{self, AskError},
-    models::{RollbackOrder, ask_desired, check_rollback, push_targets},
+    models::{RollbackOrder, ask_desired, await_withdrawal, check_rollback, push_targets},
 };
 use lineside_wire::{
     DesiredModel, DesiredParams, Empty, Fault, FaultCode, KeyLimit, ModelName, Rate, RollbackParams,
@@ -98,8 +98,16 @@ impl Management for ClusterBackend {
         Box::pin(async move {
             let result: RollbackResult =
                 self.call_distributor(method::MODELS_ROLLBACK, &order, deadline).await?;
+            let (versions, roster) =
+                (result.rolled_back.iter().copied().collect(), self.cluster_state.roster());
+            Box::pin(await_withdrawal(
+                self.pool.transport(),
+                roster.rows(),
+                (&order.name, &versions),
+                deadline,
+            ))
+            .await?;
             if let Some(stations) = self.stations() {
-                let versions = result.rolled_back.iter().copied().collect();
                 PairChange::Withdrawn(&order.name, &versions).confirm_at(&stations, None).await?;
             }
             Ok(result)

@@ -100,7 +100,11 @@ impl GatewayRpcParts<'_> {
             };
             GatewayRpc::new(Arc::new(cluster), Arc::clone(&gateway.services))
         };
-        let own = OwnNodeOnly { id: self.service.local.state().node, service: self.service.node.clone() };
+        let own = OwnNodeOnly {
+            id: self.service.local.state().node,
+            service: self.service.node.clone(),
+            desired: Arc::clone(&self.service.desired),
+        };
         drop(self.service.own_node_gateway.set(rpc(Some(own))));
         drop(self.service.gateway.set(rpc(None)));
         drop(self.service.pool.set(pool.clone()));
@@ -138,7 +142,6 @@ pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<
     let shared_balancer = Arc::clone(&balancer);
     let shared_budget = Arc::clone(&budget);
     let data_dir = config.data_dir();
-    super::upload::clean(&data_dir);
     crate::stations::cameras::clean(&data_dir);
     let shard_data_dir = data_dir.clone();
     let cluster = move |shard: usize| {

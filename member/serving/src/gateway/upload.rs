@@ -16,16 +16,14 @@ use lineside_distribution::Manifest;
 use lineside_gateway::{ModelUpload, PushOptions, PushedModel};
 use lineside_member_control::{
     cluster::state::ClusterState,
+    data_dir::UPLOADS_DIRECTORY,
     models::{Inheritance, Push, PushError, on_thread, push_targets},
 };
 use lineside_mesh::{Destination, Mesh};
-use lineside_node::{received_path, received_steps};
+use lineside_node::{place_of, received_path, received_steps};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 
 use crate::stations::{Directory, standby::confirmation::PairChange};
-
-/// The directory for incomplete uploads, below the data directory. It is emptied at each start.
-pub const UPLOADS_DIRECTORY: &str = "run/uploads";
 
 /// How many bytes are buffered before each write.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -65,11 +63,6 @@ pub struct Upload {
     attached: BTreeMap<String, PathBuf>,
     /// The stations, whose standby pairs must confirm the push.
     pub(super) stations: Option<Arc<Directory>>,
-}
-
-/// Deletes the uploads that an earlier process left behind.
-pub(super) fn clean(data_dir: &Path) {
-    drop(fs::remove_dir_all(data_dir.join(UPLOADS_DIRECTORY)));
 }
 
 struct TemporaryPath(PathBuf);
@@ -235,16 +228,20 @@ impl ModelUpload for Upload {
             let (files, inherited) = self.files(options.inherit).await?;
             let files = Arc::new(files);
             let files_to_hash = Arc::clone(&files);
-            let manifest = on_thread(move || Manifest::of_files(&files_to_hash)).await.and_then(|done| done);
-            let manifest =
-                manifest.map_err(|error| write_fault(&FileWorkError::Failed(error.to_string())))?;
+            let read = move || Ok((Manifest::of_files(&files_to_hash)?, place_of(&files_to_hash)));
+            let (manifest, place) = on_thread(read)
+                .await
+                .flatten()
+                .map_err(|error| write_fault(&FileWorkError::Failed(error.to_string())))?;
             let push = Push {
                 name: self.name.clone(),
                 version: self.version,
                 by: Some(self.by.clone()),
                 manifest: Arc::new(manifest),
                 files,
+                place,
                 validate: !options.force,
+                accept: options.accept,
             };
             let roster = self.cluster_state.roster();
             // If one member is full or busy, try the next.

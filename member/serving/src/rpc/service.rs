@@ -33,7 +33,7 @@ use lineside_member_control::{
     authority::{ca_worker::CaHandle, hosts, login},
     cluster::{local_member::LocalMember, resources::ResourceMeter, state::ClusterState},
     cordon::OperatorRpc,
-    models::PieceServer,
+    models::{Desired, PieceServer},
     pushed_settings::SettingsRpc,
     replication::LocalServer,
 };
@@ -70,6 +70,7 @@ pub struct MemberService {
     pub ca: CaHandle,
     pub operators: OperatorRpc,
     pub settings: SettingsRpc,
+    pub desired: Arc<Desired>,
     /// Serves model pieces to other members, if this one shares its models.
     pub pieces: Option<Arc<PieceServer>>,
     /// Replicates jobs, if the settings name this member.
@@ -144,8 +145,11 @@ impl Service for MemberService {
             | method::MODELS_PUT
             | method::MODELS_ROLLBACK
             | roles::MODELS_CHECK_ROLLBACK
-            | method::MODELS_DESIRED
             | method::MODELS_REMOVE => self.share_models(call),
+            method::MODELS_DESIRED => match decode_part(&call.params) {
+                Ok(params) => respond(call, &self.desired.page(&params)),
+                Err(fault) => reject(call, &fault),
+            },
             method::BUDGET_BORROW => budgets::serve(self.budgets.get(), call),
             method::JOBS_ENGINE_CONNECT => self.engine.serve(call),
             name if name.starts_with(JOBS_PREFIX) => self.jobs(call),
@@ -188,7 +192,7 @@ impl MemberService {
         ca: CaHandle,
         operators: OperatorRpc,
         settings: SettingsRpc,
-        pieces: Option<Arc<PieceServer>>,
+        (desired, pieces): (Arc<Desired>, Option<Arc<PieceServer>>),
     ) -> Self {
         let gateway = OnceLock::new();
         let cluster_state = OnceLock::new();
@@ -199,6 +203,7 @@ impl MemberService {
             ca,
             operators,
             settings,
+            desired,
             pieces,
             engine: Arc::default(),
             budgets: OnceLock::new(),
@@ -426,6 +431,15 @@ impl MemberService {
             Some(_) if runs_model(&call) && self.local.is_cordoned() => {
                 let text = "this node is cordoned: it takes no new work; try another node";
                 reject(call, &Fault::new(FaultCode::Draining, text))
+            }
+            Some(node) if runs_model(&call) && self.desired.is_behind() => {
+                let (node, desired) = (Arc::clone(node), Arc::clone(&self.desired));
+                Served::Later(Box::pin(async move {
+                    desired.caught_up().await;
+                    if let Served::Later(rest) = node.serve(call) {
+                        rest.await;
+                    }
+                }))
             }
             Some(node) => node.serve(call),
             // A standalone gateway calls only nodes, which respond or reject, so this cannot loop either.

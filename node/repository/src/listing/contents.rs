@@ -118,6 +118,17 @@ impl Scan {
         Ok(files)
     }
 
+    /// Reads the settings of a version. Returns `None` if they are invalid, which its load reports.
+    pub fn settings(&self, id: &VersionId) -> Option<Settings> {
+        let files = self.copies.get(id).unwrap_or(self).locate(id).ok()?;
+        Some(Source::read(&files.repository, &files.settings, self.schema).ok()?.1)
+    }
+
+    /// Whether a version is a replica, rather than a file of the repository.
+    pub fn is_replica(&self, id: &VersionId) -> bool {
+        self.copies.contains_key(id)
+    }
+
     /// Returns the models of a pipeline's steps. Empty if the version is not a pipeline, or its file cannot be read.
     pub fn step_models(&self, id: &VersionId) -> Vec<(ModelName, Option<ModelVersion>)> {
         let Self { root, models, schema, .. } = self.copies.get(id).unwrap_or(self);

@@ -13,6 +13,7 @@ use super::{
     nearest,
 };
 use crate::{Signature, layout::VERSIONS_MAX};
+use lineside_wire::versions::PLACE_BYTES_MAX;
 
 /// The maximum number of instances. Each is a thread and a session, and the largest machines at a line have half as
 /// many cores.
@@ -57,6 +58,9 @@ impl Settings {
         self.check_versions()?;
         self.check_place()?;
         self.check_rollout()?;
+        if self.keep_loaded == Some(true) && self.idle_timeout.is_some() {
+            return Err(SettingError::new("idle_timeout", "keep_loaded is true: leave out one of the two"));
+        }
         self.check_numbers()?;
         self.check_batching()?;
         self.check_queue()?;
@@ -73,6 +77,10 @@ impl Settings {
     fn check_place(&self) -> Result<(), SettingError> {
         let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '=' | ',' | ' ');
         match self.place.find(|c| !is_legal(c)) {
+            None if PLACE_BYTES_MAX < self.place.len() => Err(SettingError::new(
+                "place",
+                format!("it has over {PLACE_BYTES_MAX} characters: name fewer labels"),
+            )),
             None => Ok(()),
             Some(_) => Err(SettingError::new("place", "write labels as \"line=4\", several with commas")),
         }

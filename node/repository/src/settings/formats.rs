@@ -6,7 +6,7 @@ use super::Settings;
 
 /// The top-level keys that apply to a pipeline. The others concern sessions and tasks, which belong to its steps'
 /// models.
-const PIPELINE_KEYS: [&str; 11] = [
+const PIPELINE_KEYS: [&str; 13] = [
     "steps",
     "verdict",
     "outputs",
@@ -15,6 +15,8 @@ const PIPELINE_KEYS: [&str; 11] = [
     "place",
     "rollout",
     "rollout_nok_difference",
+    "keep_loaded",
+    "idle_timeout",
     "queue",
     "cache",
     "instances",

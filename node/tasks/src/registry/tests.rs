@@ -106,7 +106,7 @@ fn what_has_no_value_is_told_in_words() {
     let text = effective_settings(&Settings::default());
     assert!(
         text.starts_with(
-            "versions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n# rollout_nok_difference: not compared\n\n[instances]\n# count: the node's sessions"
+            "versions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n# rollout_nok_difference: a fall by half\n# keep_loaded: false\n# idle_timeout: `node.idle_timeout`\n\n[instances]\n# count: the node's sessions"
         ),
         "{text}"
     );

@@ -48,7 +48,15 @@ impl Service for Answers {
         let (outputs, payload) = join_tensors(&[output]);
         let result = InferResult { model, version: ModelVersion(1), outputs, parameters: Parameters::new() };
         let load = LoadReport { running: 0, queued: 0, slots: 1, limit: 0, call_us: 0 };
-        let report = RunReport { node: self.node, load, queue_us: 1, run_us: 1, attempts: 1, batch: 1 };
+        let report = RunReport {
+            node: self.node,
+            load,
+            queue_us: 1,
+            model_load_us: 0,
+            run_us: 1,
+            attempts: 1,
+            batch: 1,
+        };
         call.reply.answer(&result, Some(&report), payload);
         Served::Done
     }

@@ -318,7 +318,15 @@ impl World {
 
     fn reply_of_node(&mut self, n: u8, call: u64, end: End) {
         let load = self.nodes[&n].load();
-        let report = RunReport { node: node(n), load, queue_us: 0, run_us: 0, attempts: 1, batch: 1 };
+        let report = RunReport {
+            node: node(n),
+            load,
+            queue_us: 0,
+            model_load_us: 0,
+            run_us: 0,
+            attempts: 1,
+            batch: 1,
+        };
         let answer = match end {
             End::Sum(sum) => {
                 let payload = Bytes::copy_from_slice(&sum.to_le_bytes());

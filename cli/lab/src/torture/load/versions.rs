@@ -175,7 +175,9 @@ fn version_to_push(version: u64) -> anyhow::Result<(Push, tempfile::TempDir)> {
     let files = BTreeMap::from([("version/model.onnx".to_owned(), file)]);
     let manifest = Manifest::of_files(&files)?;
     let push = Push {
+        place: String::new(),
         validate: false,
+        accept: true,
         name: PUSHED_MODEL.parse()?,
         version: Some(ModelVersion(version)),
         by: None,

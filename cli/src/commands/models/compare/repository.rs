@@ -4,12 +4,13 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use lineside_client::Client;
 use lineside_distribution::{Manifest, inherited};
 use lineside_member::Inheritance;
-use lineside_node::{LocalVersion, check_version, local_version, repository_versions};
+use lineside_node::{LegacyModels, LocalVersion, check_version, local_version, repository_versions};
 use lineside_teach_engine::runner::Side;
 use lineside_wire::{MemberRow, ModelName, ModelVersion};
 use tokio::time::{Instant, sleep};
@@ -39,12 +40,18 @@ pub(super) struct Repositories<'a> {
     /// The model repository of this machine's member.
     local: Option<PathBuf>,
     directory: &'a Path,
+    legacy_models: Arc<LegacyModels>,
 }
 
 impl<'a> Repositories<'a> {
     pub(super) fn new(client: &'a Client, config: &Config, directory: &'a Path) -> Self {
         let member = running_here(config).ok().filter(|member| member.node == client.node());
-        Self { client, local: member.and_then(|member| member.models), directory }
+        Self {
+            client,
+            local: member.and_then(|member| member.models),
+            directory,
+            legacy_models: Arc::default(),
+        }
     }
 
     /// Returns the serving side and the candidate's. `replayed` is `name`, or a pipeline with it as a step.
@@ -56,11 +63,7 @@ impl<'a> Repositories<'a> {
         inherits: bool,
     ) -> Result<[Side; 2], Failure> {
         let (version, files) = self.fetch(name, None).await?;
-        let side = |folder: &str, description| Side {
-            repository: self.directory.join(folder),
-            description,
-            inherited: Vec::new(),
-        };
+        let side = |folder: &str, description| self.side(folder, description);
         let serving = side("serving", format!("version {version}"));
         copy_version(&serving.repository, name, version, &files)?;
         let (other, files) = match candidate {
@@ -84,7 +87,23 @@ impl<'a> Repositories<'a> {
                 self.add_steps(side, replayed, number, Some((name, version))).await?;
             }
         }
+        let stored =
+            if matches!(candidate, Candidate::Path(_)) { vec![&serving] } else { vec![&serving, &other] };
+        stored.into_iter().try_for_each(|side| self.keep_scale(side))?;
         Ok([serving, other])
+    }
+
+    fn side(&self, folder: &str, description: String) -> Side {
+        let (repository, legacy_models) = (self.directory.join(folder), Arc::clone(&self.legacy_models));
+        Side { repository, description, inherited: Vec::new(), legacy_models }
+    }
+
+    /// Runs the cluster's models as it does: one that states no normalisation serves only if an earlier release had it.
+    fn keep_scale(&self, side: &Side) -> Result<(), Failure> {
+        Ok(self
+            .legacy_models
+            .record(std::slice::from_ref(&side.repository))
+            .map_err(|error| side.unloadable(error))?)
     }
 
     /// Returns a repository with one version, and that version's folder: the files at `path`, or else the cluster's.
@@ -100,9 +119,12 @@ impl<'a> Repositories<'a> {
         };
         let description =
             if path.is_some() { "the taught model".to_owned() } else { format!("{name} version {version}") };
-        let side = Side { repository: self.directory.join(folder), description, inherited: Vec::new() };
+        let side = self.side(folder, description);
         copy_version(&side.repository, name, version, &files)?;
         self.add_steps(&side, name, version, None).await?;
+        if path.is_none() {
+            self.keep_scale(&side)?;
+        }
         let folder = side.repository.join(name.as_str()).join(version.to_string());
         Ok((side, folder))
     }

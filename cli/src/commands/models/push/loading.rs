@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use lineside_client::Client;
-use lineside_wire::{
-    MemberRow, MemberState, ModelInfo, ModelName, ModelState, ModelVersion, problem, versions::explain,
-};
+use lineside_wire::{MemberRow, ModelInfo, ModelName, ModelState, ModelVersion, problem, versions::explain};
 use tokio::time::{Instant, sleep};
 
-use super::super::versions::{LOAD_TIMEOUT, POLL_INTERVAL};
+use super::super::versions::{LOAD_TIMEOUT, POLL_INTERVAL, listed};
 use crate::{
     commands::connect::{call_failed, label},
     exit::{Exit, Failure},
@@ -25,34 +23,25 @@ pub(super) enum LoadOutcome {
     Superseded(ModelVersion),
 }
 
-/// Returns a pipeline as another member lists it. The member that received the upload does not load it without the
-/// models of its steps.
-fn pipeline_on_other_member(
-    rows: &[MemberRow],
-    name: &ModelName,
-    version: ModelVersion,
-) -> Option<ModelInfo> {
-    let members = rows.iter().filter_map(|row| row.member.as_ref());
-    let holders = members.filter(|member| has_pipeline(member, name, version));
-    holders
-        .flat_map(|member| &member.models)
-        .find(|model| model.name == *name && model.version == version)
+/// Returns the version as another member lists it. The member that received the upload does not load it without its
+/// labels, or without the models of a pipeline's steps.
+fn on_other_member(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> Option<ModelInfo> {
+    listed(rows, name)
+        .map(|(_, model)| model)
+        .filter(|model| model.version == version)
+        .max_by_key(|model| model.precedence())
         .cloned()
 }
 
-/// Returns the receiving member's diagnostic if no machine can run a pipeline.
+/// Returns the receiving member's diagnostic if no machine can run the version.
 fn placement_problem(row: &MemberRow, name: &ModelName, version: ModelVersion) -> Option<String> {
-    let member = row.member.as_ref().filter(|member| has_pipeline(member, name, version))?;
-    let subject = format!("the pipeline {name} version {version} ");
-    let mut problems = member.diagnostics.iter().filter(|diagnostic| diagnostic.about == problem::COPIES);
-    problems
-        .find(|diagnostic| diagnostic.message.contains(&subject))
-        .map(|diagnostic| diagnostic.message.clone())
-}
-
-fn has_pipeline(member: &MemberState, name: &ModelName, version: ModelVersion) -> bool {
-    let mut pipelines = member.shared.iter().flat_map(|shared| &shared.pipelines);
-    pipelines.any(|pipeline| pipeline.name == *name && pipeline.version == version)
+    let subjects =
+        [format!("the pipeline {name} version {version} "), format!("labels for {name} version {version} ")];
+    let mut problems =
+        row.member.as_ref()?.diagnostics.iter().filter(|diagnostic| diagnostic.about == problem::COPIES);
+    let problem =
+        problems.find(|diagnostic| subjects.iter().any(|subject| diagnostic.message.contains(subject)));
+    problem.map(|diagnostic| diagnostic.message.clone())
 }
 
 /// Waits until a member serves the version, or until `member`, which received the upload, reports why it does not.
@@ -83,9 +72,8 @@ pub(super) async fn wait_until_serving(
             return Ok((server, LoadOutcome::Serving(Box::new(model))));
         }
         let receiver = list.members.iter().find(|row| label(&list.members, row) == member);
-        let model = receiver
-            .and_then(pushed_version_on)
-            .or_else(|| pipeline_on_other_member(&list.members, name, version));
+        let model =
+            receiver.and_then(pushed_version_on).or_else(|| on_other_member(&list.members, name, version));
         let mut models =
             list.members.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
         let has_previous = models.any(|model| model.name == *name && serves(model));

@@ -60,7 +60,9 @@ impl Publisher<'_> {
         }
         if publication.objections.is_empty() || self.args.accept {
             self.taught.keep_images(self.store)?;
-            let upload = Upload::of(&self.taught.folder, Some(name.clone()))?;
+            let mut upload = Upload::of(&self.taught.folder, Some(name.clone()))?;
+            // The comparisons above have a stricter rule.
+            upload.accept = true;
             // Open a new connection, because unloading both versions and reading the files has blocked this thread for
             // seconds.
             connect().run_for(Some(method::MODELS_OFFER), async |client| {

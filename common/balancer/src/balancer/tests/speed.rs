@@ -90,8 +90,12 @@ impl Plant {
             forecast
         };
         let links = (bytes == IMAGE).then_some(&forecast as _);
-        let shape =
-            CallShape { size: SizeClass::of(bytes), links, time_left: Some(self.timeout), is_booking: false };
+        let shape = CallShape {
+            size: SizeClass::of(bytes),
+            links,
+            time_left: Some(self.timeout),
+            ..CallShape::default()
+        };
         let (Fixture { balancer, now, .. }, model) = (&self.fixture, model.parse().unwrap());
         let wanted = Wanted::Model(&model, None);
         let lease = if self.is_line {
@@ -112,6 +116,7 @@ impl Plant {
             node: lease.node(),
             load: load(0),
             queue_us: 0,
+            model_load_us: 0,
             run_us: micros(took),
             attempts: 1,
             batch,
@@ -384,7 +389,15 @@ fn absurd_reports_break_nothing_and_wear_off() {
             let mut lease = plant.lease("add", 8);
             plant.fixture.pass(ms(3_000));
             let load = LoadReport { running: count, queued: count, slots: count, limit: 0, call_us: count };
-            let report = RunReport { node: lease.node(), load, queue_us: run_us, run_us, attempts: 1, batch };
+            let report = RunReport {
+                node: lease.node(),
+                load,
+                queue_us: run_us,
+                model_load_us: 0,
+                run_us,
+                attempts: 1,
+                batch,
+            };
             plant.fixture.balancer.record_response(
                 &mut lease,
                 (8, 0),

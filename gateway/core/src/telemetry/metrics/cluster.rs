@@ -55,6 +55,14 @@ impl Snapshot {
         self.nodes(encoder, waiting, |row| load(row).queued.into())?;
         let help = "The node's current concurrency limit, including its queue, or 0 if unknown";
         self.nodes(encoder, ("lineside_node_limit", help, MetricType::Gauge), |row| load(row).limit.into())?;
+        let counts =
+            |row: &MemberRow| row.member.as_ref().map(|member| member.model_loads).unwrap_or_default();
+        let loads = ("lineside_model_loads", "Model versions that the node has loaded", MetricType::Counter);
+        self.nodes(encoder, loads, |row| counts(row).loads)?;
+        let help = "Model versions that the node has unloaded for memory, or because they were idle";
+        self.nodes(encoder, ("lineside_model_evictions", help, MetricType::Counter), |row| {
+            counts(row).evictions
+        })?;
         let help = "Mean time per call in a session, or 0 if unknown";
         let name = "lineside_node_call_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -111,6 +111,8 @@ pub struct RequestRecord {
     pub upload_us: u64,
     pub link_us: u64,
     pub transfer_us: u64,
+    /// The wait for the model to load on demand.
+    pub load_us: u64,
     pub queue_us: u64,
     pub run_us: u64,
     pub total_us: u64,
@@ -143,6 +145,7 @@ impl RequestRecord {
             source: flight.and_then(|flight| flight.source.clone()),
             verdict: flight.and_then(|flight| flight.verdict),
             attempts,
+            load_us: flight.map_or(0, |flight| flight.load_us),
             queue_us: flight.map_or(0, |flight| flight.queue_us),
             run_us: flight.map_or(0, |flight| flight.run_us),
             total_us: u64::try_from(arrived.elapsed().as_micros()).unwrap_or(u64::MAX),

@@ -243,6 +243,7 @@ impl From<Span> for SpanMessage {
             Kind::Request => ("request", 2),
             Kind::Call => ("call", 3),
             Kind::Queue => ("queue", 1),
+            Kind::Load => ("load", 1),
             Kind::Run => ("run", 1),
         };
         let mut attributes: Vec<_> = span

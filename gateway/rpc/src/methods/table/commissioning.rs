@@ -205,6 +205,7 @@ pub(super) const ROWS: &[MethodSpec] = &[
             RECIPE,
             optional("threshold", "Number", "A higher score fails; default: 0.5."),
             optional("replace", "Flag", "Needed if the cluster has a model of this name."),
+            optional("accept", "Flag", "Needed if it passes known bad parts."),
         ],
         "Published",
         "Pushes the taught model. Also needs repository.push.",

@@ -3,7 +3,7 @@
 use super::{Row, Section, open, row, written};
 use crate::settings::{
     Batching, Cache, Execution, Generate, Instances, ModelLimits, NokDifference, QueueSettings, RolloutSteps,
-    Sequence, Settings, Versions, Warmup,
+    Sequence, Settings, Span, Versions, Warmup,
 };
 
 /// Returns the sections of a settings file, without those of tasks.
@@ -15,6 +15,8 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
         place,
         rollout,
         rollout_nok_difference,
+        keep_loaded,
+        idle_timeout,
         instances,
         batching,
         queue,
@@ -37,13 +39,15 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
     vec![
         section(
             "",
-            "Versions, placement and rollout.",
+            "Versions, placement, rollout and loading.",
             vec![
                 self::versions(versions),
                 self::copies(*copies),
                 self::place(place),
                 self::rollout(rollout),
                 nok_difference(*rollout_nok_difference),
+                self::keep_loaded(*keep_loaded),
+                self::idle_timeout(*idle_timeout),
             ],
         ),
         section("instances", "Concurrency.", self::instances(instances)),
@@ -91,10 +95,20 @@ fn nok_difference(limit: Option<NokDifference>) -> Row {
     open(
         NokDifference::KEY,
         limit.and_then(|limit| written(limit.to_string())),
-        "not compared",
+        "a fall by half",
         "\"5%\"",
         about,
     )
+}
+
+fn keep_loaded(keep: Option<bool>) -> Row {
+    let about = "With `node.on_demand`, load it at once, and never evict it.";
+    open("keep_loaded", written(keep), "false", "true", about)
+}
+
+fn idle_timeout(timeout: Option<Span>) -> Row {
+    let about = "With `node.on_demand`, unload it after this long without a request.";
+    open("idle_timeout", written(timeout), "`node.idle_timeout`", "\"10m\"", about)
 }
 
 fn instances(Instances { count, threads, spinning }: &Instances) -> Vec<Row> {

@@ -379,7 +379,15 @@ impl<'a> World<'a> {
         let is_probe = lease.as_ref().is_some_and(|lease| lease.predictions.probe);
         if let Some(mut lease) = lease {
             let (queue_us, run_us) = (queue as u64, run as u64);
-            let report = RunReport { node: node_id(node), load, queue_us, run_us, attempts: 1, batch: 1 };
+            let report = RunReport {
+                node: node_id(node),
+                load,
+                queue_us,
+                model_load_us: 0,
+                run_us,
+                attempts: 1,
+                batch: 1,
+            };
             lease.link_delay = duration((latency - queue - run - 2.0 * WAY).max(0.0));
             balancer.record_response(&mut lease, (request.bytes, 1), (0, &report), time);
             balancer.report(lease, Outcome::Answered { load: Some(load), took: duration(latency) }, time);
