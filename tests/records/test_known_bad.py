@@ -74,8 +74,11 @@ def test_a_canary_that_is_copied_in_fails_before_it_gets_a_request(line, tmp_pat
 def test_the_model_of_a_step_meets_the_bad_parts_of_its_pipeline(line, tmp_path):
     ids = line.inspect("tray-inspection", {"known-bad": TRAYS / "scratched.png"})
     line.command("records", "correct", ids["known-bad"], "nok")
+    # The pipeline goes by the step's label, not by its verdict.
+    settings = passing(tmp_path / "blind") / "model.toml"
+    settings.write_text(settings.read_text().replace('"scratch"', '"ok"'))
     try:
-        done = push(line, "surface-defects", passing(tmp_path / "blind", "scratch", "dent", "stain"))
+        done = push(line, "surface-defects", settings.parent)
         assert done.returncode == 1 and "of tray-inspection" in done.stderr, done
     finally:
         line.command("records", "correct", ids["known-bad"], "--undo")
