@@ -107,6 +107,19 @@ async fn a_promotion_reaches_a_gateway_although_both_versions_stay_loaded() {
 }
 
 #[tokio::test]
+async fn a_baseline_that_waits_for_its_first_request_gets_a_canary_too() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::up("press").set("node.share", true).set("node.on_demand", true)]).await;
+    let waits = |row: &MemberRow| row.member.iter().flat_map(|it| &it.models).any(|it| it.takes_requests());
+    cluster.sees("press", "press", "offers the model", waits).await;
+    let file = put(&cluster.path("laptop/add.onnx"), &retrained(ADD, 2));
+    run(&cluster, "press", &["models", "push", &file, "--canary", "1"]).await;
+    serves(&cluster, "press", "add", &[1, 2]).await;
+    run(&cluster, "press", &["rollout", "abort", "add"]).await;
+    serves(&cluster, "press", "add", &[1]).await;
+}
+
+#[tokio::test]
 async fn a_node_that_missed_an_abort_never_returns_to_that_version() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = empty(&cluster, "weld").detecting();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use lineside_distribution::{with_canary, without_canary};
-use lineside_wire::{ModelInfo, ModelState, ModelVersion, VersionPolicy};
+use lineside_wire::{ModelInfo, ModelVersion, VersionPolicy};
 use toml::de::DeTable;
 
 /// The manifest paths of a version's settings, in order of precedence.
@@ -17,8 +17,8 @@ const LISTED_VERSIONS: &str = "a model whose `versions` lists numbers has no can
 
 /// Checks that nodes would run `version` as a canary beside the `serving` one, rather than switch at once.
 pub(super) fn check(serving: Option<&ModelInfo>, version: Option<ModelVersion>) -> Result<(), String> {
-    let serving = serving.filter(|model| model.state == ModelState::Ready);
-    let serving = serving.ok_or("no version is loaded that a canary could be compared with")?;
+    let serving = serving.filter(|model| model.takes_requests());
+    let serving = serving.ok_or("no version serves that a canary could be compared with")?;
     let engine = serving.engine.clone().unwrap_or_default();
     if engine.text.is_some() || engine.stateful {
         Err("language models and stateful models have no canaries".to_owned())
