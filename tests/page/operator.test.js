@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
-import { basename, join } from "node:path";
+import { basename, join, resolve } from "node:path";
 import { after, test } from "node:test";
 
 import { assertStatus, go, logOut, open, shot, testOutsidePlant } from "./browser.js";
@@ -29,9 +29,9 @@ async function records(query = "") {
   return (await (await http("press", `/v1/records?${query}`, operator)).json()).records ?? [];
 }
 
-/** Drops files of `models/` on the drop zone with this label. */
+/** Drops files, by default of `models/`, on the drop zone with this label. */
 async function drop(label, ...paths) {
-  const files = paths.map((path) => [basename(path), [...readFileSync(join(ROOT, "models", path))]]);
+  const files = paths.map((path) => [basename(path), [...readFileSync(resolve(ROOT, "models", path))]]);
   const dataTransfer = await page.evaluateHandle((files) => {
     const transfer = new DataTransfer();
     for (const [name, bytes] of files) transfer.items.add(new File([new Uint8Array(bytes)], name));
@@ -176,6 +176,18 @@ test("an operator uploads a model and a second version, and rolls back", async (
   await page.getByRole("table", { name: "Versions" }).getByRole("row", { name: /Version 1.*serving.*press.*weld/ }).waitFor();
   await serves("1", 3);
   await shot(page, "operator-rolled-back");
+});
+
+test("a version that passes the bad parts of the shift is uploaded only on a second click", async () => {
+  const lax = join(OUT, "operator", `${PIPELINE}.toml`);
+  writeFileSync(lax, '[[steps]]\nname = "parts"\nmodel = "part-finder"\n\n[verdict]\nrequire = [{ step = "parts", min_count = 1 }]\n');
+  await go(page, `models/${PIPELINE}`);
+  await drop("Drop a new version here, or choose one", lax);
+  await button(page, "Upload").click();
+  await page.getByRole("alert").filter({ hasText: /recorded parts|confirmed as bad/ }).waitFor();
+  await shot(page, "operator-known-bad");
+  await button(page, "Upload anyway").click();
+  await page.getByText(`${PIPELINE} version 2 is uploaded`).waitFor();
 });
 
 test("an operator creates a key, which works within its scope until it is revoked", async () => {
