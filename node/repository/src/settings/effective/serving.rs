@@ -103,7 +103,7 @@ fn nok_difference(limit: Option<NokDifference>) -> Row {
 
 fn keep_loaded(keep: Option<bool>) -> Row {
     let about = "With `node.on_demand`, load it at once, and never evict it.";
-    open("keep_loaded", written(keep), "false", "true", about)
+    open("keep_loaded", written(keep), "false", "false", about)
 }
 
 fn idle_timeout(timeout: Option<Span>) -> Row {
