@@ -76,7 +76,10 @@ sealed class Inspector
 
 static class Program
 {
-    static int Main(string[] args)
+    // Returning from Main aborts the thread pool, which crashes Mono now and then.
+    static void Main(string[] args) => Environment.Exit(Run(args));
+
+    static int Run(string[] args)
     {
         if (args.Length < 4 || !int.TryParse(args[2], out var deadlineMs) || deadlineMs <= 0)
         {
