@@ -120,6 +120,34 @@ async fn a_baseline_that_waits_for_its_first_request_gets_a_canary_too() {
 }
 
 #[tokio::test]
+async fn a_canary_that_would_take_over_at_once_is_rejected() {
+    let mut cluster = TestCluster::empty(&["add", "spell"]).await;
+    let press = Plan::up("press").set("node.share", true).set("node.on_demand", true);
+    let weld = empty(&cluster, "weld").set("member.labels", "line=4");
+    put(&cluster.models().join("add/model.toml"), b"place = 'line=3'");
+    start_each(&mut cluster, [press.set("member.labels", "line=3"), weld]).await;
+    let has_both = |row: &MemberRow| {
+        row.member.iter().flat_map(|it| &it.models).filter(|it| it.takes_requests()).count() == 2
+    };
+    cluster.sees("press", "press", "offers both models", has_both).await;
+    put(&cluster.path("laptop/add/model.onnx"), &retrained(ADD, 2));
+    put(&cluster.path("laptop/add/model.toml"), b"place = 'line=4'");
+    let folder = cluster.path("laptop/add");
+    let push = async |name| {
+        let command = ["models", "push", folder.to_str().unwrap(), "--name", name, "--canary", "1"];
+        cluster.lineside("press", &command).await
+    };
+    let elsewhere = push("add").await;
+    assert!(
+        elsewhere.code == Some(1) && elsewhere.stderr.contains("no node with the labels"),
+        "{elsewhere:?}"
+    );
+    put(&folder.join("model.toml"), b"place = 'line=3'");
+    let unloaded = push("spell").await;
+    assert!(unloaded.code == Some(1) && unloaded.stderr.contains("language models"), "{unloaded:?}");
+}
+
+#[tokio::test]
 async fn a_node_that_missed_an_abort_never_returns_to_that_version() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = empty(&cluster, "weld").detecting();

@@ -6,20 +6,52 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lineside_client::Client;
 use lineside_distribution::{with_canary, without_canary};
-use lineside_wire::{ModelInfo, ModelVersion, VersionPolicy};
+use lineside_mesh::Destination;
+use lineside_wire::{
+    MemberRow, ModelInfo, ModelParams, ModelState, ModelVersion, ModelsResult, VersionPolicy, method,
+    versions::has_labels,
+};
+use tokio::time::Instant;
 use toml::de::DeTable;
+
+use super::versions::{LOAD_TIMEOUT, listed};
 
 /// The manifest paths of a version's settings, in order of precedence.
 const SETTINGS: [&str; 4] = ["version/model.toml", "version/config.pbtxt", "model.toml", "config.pbtxt"];
 
 const LISTED_VERSIONS: &str = "a model whose `versions` lists numbers has no canaries";
 
-/// Checks that nodes would run `version` as a canary beside the `serving` one, rather than switch at once.
-pub(super) fn check(serving: Option<&ModelInfo>, version: Option<ModelVersion>) -> Result<(), String> {
+/// Checks that nodes would run `version` with this `place` as a canary beside the `serving` one, rather than switch at once.
+pub(super) async fn check(
+    client: &Client,
+    rows: &[MemberRow],
+    serving: Option<&ModelInfo>,
+    (version, place): (Option<ModelVersion>, &str),
+) -> Result<(), String> {
     let serving = serving.filter(|model| model.takes_requests());
     let serving = serving.ok_or("no version serves that a canary could be compared with")?;
-    let engine = serving.engine.clone().unwrap_or_default();
+    let is_placed =
+        |row: &MemberRow| row.member.as_ref().is_some_and(|member| has_labels(&member.labels, place));
+    let (row, _) = listed(rows, &serving.name)
+        .find(|(row, own)| own.version == serving.version && own.takes_requests() && is_placed(row))
+        .ok_or_else(|| {
+            format!("no node with the labels {place:?} has version {} to compare it with", serving.version)
+        })?;
+    // Only a load tells the kind of a model that loads on demand.
+    let mut engine = serving.engine.clone();
+    if serving.state != ModelState::Ready {
+        let params = ModelParams { model: serving.name.clone(), version: Some(serving.version) };
+        let (to, until) =
+            (Destination { node: row.node, address: row.address }, Instant::now() + LOAD_TIMEOUT);
+        let loaded = client.pool().ask_at(to, method::MODELS_LOAD, &params, until).await;
+        let ModelsResult { mut models } = loaded.map_err(|error| {
+            format!("version {} cannot be loaded to compare it with: {error}", serving.version)
+        })?;
+        engine = models.pop().and_then(|model| model.engine);
+    }
+    let engine = engine.unwrap_or_default();
     if engine.text.is_some() || engine.stateful {
         Err("language models and stateful models have no canaries".to_owned())
     } else if matches!(engine.versions, Some(VersionPolicy::Specific(_))) {

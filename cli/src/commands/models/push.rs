@@ -254,7 +254,8 @@ impl Upload {
             files.extend(inheritance.files.clone());
         }
         if let Some(percent) = canary {
-            canary::check(before, version)
+            Box::pin(canary::check(client, &rows, before, (version, &place_of(&files))))
+                .await
                 .and_then(|()| canary::apply(&mut files, percent, directory.path()))
                 .map_err(|why| failure(why, "without --canary, it takes all requests at once"))?;
         }
