@@ -12,7 +12,7 @@ SURFACES = ROOT / "models/samples/surface-defects"
 TRAYS = ROOT / "models/samples/tray-inspection"
 CLASSIFIER = ROOT / "models/repository/surface-defects/1/model.onnx"
 CLASSES = ["ok", "scratch", "dent", "stain", "crack"]
-COPIES = ["listed", "sheet", "sorted", "compared", "replaced", "guarded", "confirmed", "canary", "honest"]
+COPIES = ["listed", "sheet", "sorted", "compared", "replaced", "guarded", "confirmed", "canary", "mute", "honest"]
 
 
 class Line(Member):

@@ -71,6 +71,15 @@ def test_a_canary_that_is_copied_in_fails_before_it_gets_a_request(line, tmp_pat
     line.wait_until(has_failed)
 
 
+def test_a_canary_that_cannot_be_compared_fails_too(line, tmp_path):
+    line.inspect("mute", IMAGES)
+    settings = passing(tmp_path / "2") / "model.toml"
+    settings.write_text('rollout = "100%"\n' + settings.read_text().partition("[predict.verdict]")[0])
+    settings.parent.rename(line.models / "mute/2")
+    line.wait_until(lambda: "cannot be tried on the known bad parts" in line.run("rollout", "status", "mute").stdout)
+    assert verdict(line, "mute", "dent-00") == "nok"
+
+
 def test_the_model_of_a_step_meets_the_bad_parts_of_its_pipeline(line, tmp_path):
     ids = line.inspect("tray-inspection", {"known-bad": TRAYS / "scratched.png"})
     line.command("records", "correct", ids["known-bad"], "nok")

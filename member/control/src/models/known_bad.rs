@@ -94,7 +94,9 @@ impl KnownBadParts {
             let _turn = self.turn.lock().await;
             child::replay("replay-known-bad", &order, &self.config, drop).await
         };
-        timeout(REPLAY_TIMEOUT, replay).await?
+        let replayed = timeout(REPLAY_TIMEOUT, replay).await.unwrap_or_else(|late| Err(late.into()));
+        replayed
+            .map_err(|error| io::Error::other(format!("it cannot be tried on the known bad parts: {error}")))
     }
 
     /// Asks the gateways in turn. Without one that responds, there are no records.

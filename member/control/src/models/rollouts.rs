@@ -81,11 +81,8 @@ async fn replay(
     files: Arc<VersionFiles>,
 ) -> (Arc<VersionFiles>, Option<String>) {
     let Some(order) = order else { return (files, None) };
-    let objection = Box::pin(known_bad.objection(&order)).await.unwrap_or_else(|error| {
-        // Its verdicts are still compared while it runs.
-        tracing::warn!(model = %order.name, version = %order.version, %error, "cannot replay the known bad parts");
-        None
-    });
+    let objection = Box::pin(known_bad.objection(&order)).await;
+    let objection = objection.unwrap_or_else(|error| Some(error.to_string()));
     (files, objection)
 }
 

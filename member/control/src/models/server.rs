@@ -379,7 +379,7 @@ impl PieceServer {
             Ok(Some(objection)) => objection,
             // It may not load, or give no verdict.
             Err(_) if is_forced => return Ok(()),
-            Err(error) => format!("it cannot be tried on the known bad parts: {error}"),
+            Err(error) => error.to_string(),
         };
         if let Some(offered) = offered {
             self.abandon(&offered.partial).await;
