@@ -24,7 +24,10 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use lineside_mesh::Cancelled;
-use lineside_node_runtime::backend::{Stopper, guarded};
+use lineside_node_runtime::{
+    backend::{Stopper, guarded},
+    run_budget::CONTENDED,
+};
 use lineside_wire::{Executed, Fault, FaultCode, ModelName, NodeId, RunReport};
 use tokio::time::Instant;
 use tracing::error;
@@ -42,6 +45,9 @@ use crate::{
 /// Minimum interval between two polls. A peer that cancels calls one by one causes at most a thousand polls per second,
 /// and no response is delayed by more than this.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// The retry delay for a call that other runs have left no memory.
+const MEMORY_RETRY_MS: u64 = 500;
 
 /// The value of `next_wake` while the thread sleeps without a timer or is polling. Every deadline is earlier.
 const NEVER: u64 = u64::MAX;
@@ -96,12 +102,6 @@ impl Slot {
             stopper.reset();
         }
         Some(result)
-    }
-
-    /// Returns when the run is aborted at the latest, or `None` if it has been.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        let state = self.lock();
-        state.running.iter().map(|call| call.deadline).max().filter(|_| !state.stopped)
     }
 
     /// Ends the run, makes the session reusable, and returns whether the run was aborted.
@@ -251,6 +251,11 @@ pub(crate) const fn is_abandoned(fault: &Fault) -> bool {
     )
 }
 
+/// Returns the fault of a call that other runs have left no memory. An aborted run has no effect, so it may be repeated.
+pub(crate) fn lack_of_memory(name: &ModelName) -> Fault {
+    Fault::new(FaultCode::Busy, format!("{name} cannot run now: {CONTENDED}")).retry_after_ms(MEMORY_RETRY_MS)
+}
+
 fn abandoned_fault(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Instant) -> Fault {
     let job = &waiting.job;
     if job.reply.cancelled().is_set() {
@@ -258,6 +263,9 @@ fn abandoned_fault(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, no
         return Fault { executed: Executed::No, ..fault };
     }
     let waited = now.saturating_duration_since(job.arrived).as_millis();
+    if now < job.deadline && job.memory.is_made() {
+        return lack_of_memory(name);
+    }
     if now < job.deadline {
         // The caller has time left, which another node may use better.
         let text =

@@ -25,7 +25,7 @@ use lineside_node_repository::Signature;
 use lineside_node_runtime::{
     backend::{RunError, Session, Stopper},
     line::LinePermit,
-    run_budget::Shortage,
+    run_budget::{Claim, Shortage},
 };
 use lineside_wire::Tensor;
 
@@ -78,6 +78,7 @@ impl<'a> ElasticSession<'a> {
         instances: &'a Instances,
         slot: &'a Slot,
         queue: &'a ModelQueue,
+        claim: &'a Claim,
         is_line: bool,
     ) -> Self {
         let cores: &Cores = if is_line { instances.cores.of_line() } else { &instances.cores };
@@ -85,7 +86,7 @@ impl<'a> ElasticSession<'a> {
         let own_core =
             OwnCore { cores, permit: cores.occupy(instances.threads), queue, paused: Cell::default() };
         own_core.give_way();
-        let runner = Runner::new(instances, slot, queue, is_line);
+        let runner = Runner::new(instances, claim, is_line);
         Self { own, instances, slot, runner, saved: SavedTime::default(), own_core, _reserved: reserved }
     }
 
@@ -177,7 +178,12 @@ impl Session for ElasticSession<'_> {
     }
 
     fn threads(&self) -> usize {
-        if self.instances.is_enabled { 1 + self.own_core.cores.idle() } else { 1 }
+        // A claim reserves memory for one run at a time.
+        if self.instances.is_enabled && !self.runner.claim.is_made() {
+            1 + self.own_core.cores.idle()
+        } else {
+            1
+        }
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use lineside_node_runtime::run_budget::Claim;
 use lineside_node_tasks::Request;
 use lineside_wire::InferParams;
 use tokio::time::Instant;
@@ -21,6 +22,7 @@ pub(crate) struct QueuedRequest {
     pub(crate) warm_up: Option<Arc<WarmUp>>,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
+    pub(crate) memory: Claim,
     pub(crate) reply: Reply,
     /// Declared last, so that it is released after the response: an idle node has responded to every call.
     pub(crate) permit: Permit,

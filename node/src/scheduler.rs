@@ -10,7 +10,8 @@
 //!   advance_sequence ──┘                            └──> sleeps: until it is woken, or a delay ends
 //! ```
 //!
-//! A queued request is always in the channel or in the batcher, so a sweep for abandoned requests finds it.
+//! A request that waits for memory is *parked*: idle sessions poll it, and it runs before any other once it is ready. A
+//! queued request is always in the channel, in the batcher or parked, so a sweep for abandoned requests finds it.
 
 mod idle;
 #[cfg(test)]
@@ -32,11 +33,18 @@ use crate::{
     sequence::SequenceId,
 };
 
+/// How often an idle session polls the parked requests. Runs that exhaust the memory take far longer.
+const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A request that has given up its session, and the test of whether it is ready.
+type Parked<J> = (WaitingRequest<J>, fn(&J) -> bool);
+
 /// The waiting requests of one version.
 pub(crate) struct Scheduler<J = QueuedRequest> {
     inbox: Receiver<WaitingRequest<J>>,
     /// Never held while blocking.
     batcher: Mutex<Batcher<J>>,
+    parked: Mutex<Vec<Parked<J>>>,
     idle: Arc<IdleSessions>,
 }
 
@@ -88,19 +96,22 @@ impl<J> Scheduler<J> {
         let (sender, inbox) = bounded(capacity);
         let idle = Arc::<IdleSessions>::default();
         let sender = RequestSender { sender, idle: WakeOnDrop(Arc::clone(&idle)) };
-        (sender, Self { inbox, batcher: Mutex::new(Batcher::new(rules)), idle })
+        (sender, Self { inbox, batcher: Mutex::new(Batcher::new(rules)), parked: Mutex::default(), idle })
     }
 
     /// Blocks until a batch is due. Returns `None` when the scheduler is closed and empty.
     pub(crate) fn next(&self) -> Option<Vec<WaitingRequest<J>>> {
         loop {
-            match self.poll() {
+            let (ready, has_parked) = self.take_parked();
+            match ready.map_or_else(|| self.poll(), |ready| Next::Run { batch: vec![ready], more: true }) {
                 Next::Run { batch, more } => {
-                    if more {
+                    if more || has_parked {
                         self.idle.wake_one();
                     }
                     return Some(batch);
                 }
+                Next::Wait(Some(timeout)) if timeout < PARKED_POLL_INTERVAL => self.idle.sleep(Some(timeout)),
+                Next::Wait(_) | Next::End if has_parked => self.idle.sleep(Some(PARKED_POLL_INTERVAL)),
                 Next::Wait(timeout) => self.idle.sleep(timeout),
                 Next::End => {
                     self.idle.wake_one();
@@ -108,6 +119,18 @@ impl<J> Scheduler<J> {
                 }
             }
         }
+    }
+
+    /// Parks a request until it `is_ready`. Only a session's thread may call this, before its next [`Self::next`].
+    pub(crate) fn park(&self, waiting: WaitingRequest<J>, is_ready: fn(&J) -> bool) {
+        lock(&self.parked).push((waiting, is_ready));
+    }
+
+    /// Takes the first parked request that is ready, and returns whether others remain.
+    fn take_parked(&self) -> (Option<WaitingRequest<J>>, bool) {
+        let mut parked = lock(&self.parked);
+        let ready = parked.iter().position(|(waiting, is_ready)| is_ready(&waiting.job));
+        (ready.map(|at| parked.remove(at).0), !parked.is_empty())
     }
 
     /// Queues a request directly in the batcher. The channel's capacity is reserved for calls within the node's limit.
@@ -130,12 +153,18 @@ impl<J> Scheduler<J> {
         batcher.rules().max_size < before
     }
 
-    fn remove_where(&self, predicate: impl FnMut(&J, &RequestMeta) -> bool) -> SweepResult<J> {
+    fn remove_where(&self, mut predicate: impl FnMut(&J, &RequestMeta) -> bool) -> SweepResult<J> {
         let Some(mut batcher) = self.try_fill() else {
             return SweepResult { removed: Vec::new(), next: None, again: true };
         };
-        let removed = batcher.remove(predicate);
-        SweepResult { removed, next: batcher.next_deadline().map(Instant::from_std), again: false }
+        let (mut removed, mut parked) = (batcher.remove(&mut predicate), lock(&self.parked));
+        for (waiting, _) in parked.extract_if(.., |(waiting, _)| predicate(&waiting.job, &waiting.meta)) {
+            waiting.meta.sequence.iter().for_each(|sequence| batcher.advance_sequence(sequence));
+            removed.push(waiting);
+        }
+        let next =
+            parked.iter().map(|(waiting, _)| waiting.meta.deadline).chain(batcher.next_deadline()).min();
+        SweepResult { removed, next: next.map(Instant::from_std), again: false }
     }
 
     /// Counts the requests that would run before a new one with this priority and deadline.

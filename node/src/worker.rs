@@ -20,7 +20,7 @@ use tracing::{error, warn};
 
 use self::{joint_run::BatchOutcome, work::Work};
 use crate::{
-    batcher::WaitingRequest,
+    batcher::{RequestMeta, WaitingRequest},
     cache::ResponseCache,
     cancellation::{Canceller, Slot},
     elastic::Instances,
@@ -61,6 +61,26 @@ pub(crate) struct WorkerResources {
     pub(crate) canceller: Arc<Canceller>,
 }
 
+impl WorkerResources {
+    /// Parks a call whose run was contended. It runs again from the start once its claim is granted.
+    fn await_memory(&self, job: QueuedRequest, priority: u8) {
+        let now = Instant::now();
+        // The other half of the time is for the run, here or on another node.
+        let until = now + job.deadline.saturating_duration_since(now) / 2;
+        let meta = RequestMeta {
+            rows: 1,
+            shape: None,
+            priority,
+            is_line: job.permit.is_line(),
+            arrived: job.arrived.into_std(),
+            deadline: until.into_std(),
+            sequence: job.step.as_ref().and_then(|step| step.id.clone()),
+        };
+        self.scheduler.park(WaitingRequest { job, meta }, |job| job.memory.try_grant());
+        self.canceller.wake_by(until);
+    }
+}
+
 impl Worker {
     /// Serves until the version is dropped and its queue is drained, or the session is permanently lost.
     pub(crate) fn run(self) {
@@ -72,16 +92,19 @@ impl Worker {
         let Some(batch) = self.resources.scheduler.next() else { return false };
         // A request of a sequence runs alone.
         let sequence = batch.first().and_then(|first| first.meta.sequence.clone());
+        let priority = batch.first().map_or(0, |first| first.meta.priority);
         let (mut own, is_broken) = match self.resources.instances.of_worker(self.number).claim() {
             Ok(own) => (own, false),
             Err(broken) => (broken, true),
         };
         // Even after a panic, the sequence must advance and a lost session must be reported.
-        let served = guarded(|| self.serve(&mut own, is_broken, batch))
+        let mut parked = Vec::new();
+        let served = guarded(|| self.serve(&mut own, is_broken, batch, &mut parked))
             .unwrap_or_else(|panic| self.renew(&mut own, &panic));
-        if let Some(sequence) = sequence {
+        if let Some(sequence) = sequence.filter(|_| parked.is_empty()) {
             self.resources.scheduler.advance_sequence(&sequence);
         }
+        parked.into_iter().for_each(|job| self.resources.await_memory(job, priority));
         let Err(reason) = served else { return true };
         let VersionId { name, version } = &self.resources.id;
         warn!(model = %name, %version, reason, "a session is lost");
@@ -91,7 +114,7 @@ impl Worker {
         false
     }
 
-    /// Runs a batch and responds to its calls.
+    /// Runs a batch and responds to its calls, except those that must wait for memory and go into `parked`.
     ///
     /// # Errors
     /// Returns the reason if the session is lost. Every call has had a response.
@@ -100,6 +123,7 @@ impl Worker {
         own: &mut Box<dyn Session>,
         is_broken: bool,
         batch: Vec<WaitingRequest<QueuedRequest>>,
+        parked: &mut Vec<QueuedRequest>,
     ) -> Result<(), String> {
         let taken = Instant::now();
         let work = Work { resources: &self.resources, taken };
@@ -117,11 +141,10 @@ impl Worker {
         }
         let mut jobs = jobs.into_iter();
         while let Some(mut job) = jobs.next() {
-            let work = Work { resources: &self.resources, taken };
             Permit::start_batch([&mut job.permit], taken);
             let ran = match job.warm_up.take() {
                 Some(warm_up) => work.run_probe(own.as_mut(), job, &warm_up),
-                None => work.run_single(own.as_mut(), job),
+                None => work.run_single(own.as_mut(), job).map(|contended| parked.extend(contended)),
             };
             let Err(panic) = ran else { continue };
             if let Err(reason) = self.renew(own, &panic) {

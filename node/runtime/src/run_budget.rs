@@ -6,21 +6,21 @@
 //!
 //! ```text
 //!   a tensor does not fit ─┬─ the run alone is above its limit ─▸ too large, permanently
-//!                          └─ other runs hold the memory ───────▸ wait, reserve what it needed, run again
-//!                                                                   └─ no time left ─▸ contended
+//!                          └─ other runs hold the memory ───────▸ contended: its claim waits, and it runs again
 //! ```
+//!
+//! Claims are granted in order, those of inspections first. A run that begins later leaves them their memory.
 //!
 //! ONNX Runtime's own limit, an arena's `max_mem`, cannot tell these two cases apart, and counts weights and free
 //! regions too.
 
 use std::{
     cell::RefCell,
+    collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    thread,
-    time::Duration,
 };
 
 use crate::{backend::RunError, memory::total_bytes};
@@ -36,19 +36,16 @@ const BUDGET_BYTES_MIN: u64 = 64 * MIB;
 /// The budget if the system does not report its memory.
 const BUDGET_BYTES_UNKNOWN: u64 = 4 << 30;
 
-/// A run that holds no more than this is never failed, so that a large request does not stall a small model.
+/// A run that holds no more than this is not counted, so that a large request does not stall a small model.
 const SMALL_RUN_BYTES: u64 = 4 * MIB;
 
 /// Smaller blocks are exempt too. Operators allocate them inside parallel loops, which an error cannot leave safely.
 const SMALL_BLOCK_BYTES: u64 = 64 << 10;
 
-/// How often a waiting run polls for free memory. Runs that exhaust a budget take far longer.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 /// The prefixes of the error messages. [`RunError`] cannot gain a variant, and its text is also exchanged with isolated
 /// processes.
 const TOO_LARGE: &str = "it needs more memory than one run may take";
-const CONTENDED: &str = "other runs hold the node's memory";
+pub const CONTENDED: &str = "other runs hold the node's memory (node.run_memory_max)";
 
 thread_local! {
     /// The run on this thread.
@@ -77,16 +74,93 @@ impl Shortage {
 }
 
 /// Counts the memory of all runs. Only inspections may use its last quarter.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RunBudget {
     limit: AtomicU64,
     used: AtomicU64,
+    /// The bytes of each claim that waits, and their sum.
+    waiting: Mutex<BTreeMap<Turn, u64>>,
+    waiting_bytes: AtomicU64,
+    tickets: AtomicU64,
+}
+
+/// A claim's place in the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    is_ordinary: bool,
+    ticket: u64,
+}
+
+/// The memory that one request waits for, or has been granted. Empty until one of its runs is contended.
+#[derive(Debug, Default)]
+pub struct Claim(Mutex<Option<Place>>);
+
+#[derive(Debug)]
+struct Place {
+    budget: Arc<RunBudget>,
+    turn: Turn,
+    /// The bytes that count as used. 0 while it waits.
+    granted: u64,
+}
+
+impl Claim {
+    /// Returns whether one of the request's runs has been contended.
+    pub fn is_made(&self) -> bool {
+        lock(&self.0).is_some()
+    }
+
+    /// Returns whether the request must not run yet.
+    pub fn is_waiting(&self) -> bool {
+        lock(&self.0).as_ref().is_some_and(|place| place.granted == 0)
+    }
+
+    /// Reserves the memory if it is free, and no earlier claim needs it. Returns whether the request may run.
+    pub fn try_grant(&self) -> bool {
+        let mut place = lock(&self.0);
+        let Some(Place { budget, turn, granted: granted @ 0 }) = &mut *place else { return true };
+        let (waiting, ceiling) = (lock(&budget.waiting), budget.ceiling(!turn.is_ordinary));
+        // The limit may have been lowered meanwhile.
+        let bytes = waiting[turn].min(ceiling).max(1);
+        if budget.try_add(bytes, ceiling.saturating_sub(bytes_before(&waiting, *turn))) {
+            *granted = bytes;
+            drop(waiting);
+            budget.set_waiting(*turn, 0);
+        }
+        *granted != 0
+    }
+
+    /// Waits for `bytes`. A claim keeps its turn, and doubles, since each run shows only the first block that it lacked.
+    fn make(&self, budget: &Arc<RunBudget>, is_line: bool, bytes: u64) {
+        let mut place = lock(&self.0);
+        let place = place.get_or_insert_with(|| {
+            let turn = Turn { is_ordinary: !is_line, ticket: budget.tickets.fetch_add(1, Relaxed) };
+            Place { budget: Arc::clone(budget), turn, granted: 0 }
+        });
+        let granted = std::mem::take(&mut place.granted);
+        budget.set_waiting(place.turn, bytes.max(2 * granted).min(budget.ceiling(is_line)).max(1));
+        budget.used.fetch_sub(granted, Relaxed);
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.budget.set_waiting(self.turn, 0);
+        self.budget.used.fetch_sub(self.granted, Relaxed);
+    }
+}
+
+fn bytes_before(waiting: &BTreeMap<Turn, u64>, turn: Turn) -> u64 {
+    waiting.range(..turn).map(|(_, bytes)| bytes).sum()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl RunBudget {
     /// Creates a budget of `limit` bytes. By default it follows the memory of the machine or its cgroup.
     pub fn new(limit: Option<u64>) -> Arc<Self> {
-        let budget = Self { limit: AtomicU64::new(0), used: AtomicU64::new(0) };
+        let budget = Self::default();
         budget.set_limit(limit);
         Arc::new(budget)
     }
@@ -102,40 +176,52 @@ impl RunBudget {
         ACCOUNT.with_borrow(|account| account.as_ref().map(|account| account.limit))
     }
 
-    /// Calls `run` within the budget. If other runs hold the memory, it waits and retries, unless `may_wait` returns
-    /// `false` first.
+    /// Calls `run` within the budget. The runs of a request that has made its `claim` must follow one another.
     ///
     /// # Errors
-    /// One for each [`Shortage`]. Any other failure of `run` is the inner result.
+    /// One for each [`Shortage`]. After [`Shortage::Contended`], the claim waits. Any other failure of `run` is the inner
+    /// result.
     pub fn run<T, E>(
         self: &Arc<Self>,
         is_line: bool,
-        may_wait: impl Fn() -> bool,
-        mut run: impl FnMut() -> Result<T, E>,
+        claim: &Claim,
+        run: impl FnOnce() -> Result<T, E>,
     ) -> Result<Result<T, E>, RunError> {
-        let mut account = Account::new(self, is_line);
-        loop {
-            let (result, needed) = account.charge(&mut run);
-            let Some(needed) = needed.filter(|_| result.is_err()) else {
-                return Ok(result);
-            };
-            account = Account::new(self, is_line);
-            if account.ceiling < needed {
-                return Err(RunError::Failed(format!(
-                    "{TOO_LARGE} (at least {} MiB, and the limit is {} MiB): send fewer rows or a smaller input, or \
-                     raise node.run_memory_max",
-                    needed.div_ceil(MIB),
-                    account.ceiling / MIB
-                )));
-            }
-            while !account.try_reserve(needed) {
-                if !may_wait() {
-                    let text = format!("{CONTENDED} (node.run_memory_max); try again shortly");
-                    return Err(RunError::Failed(text));
-                }
-                thread::sleep(POLL_INTERVAL);
-            }
+        let (result, needed) = Account::new(self, is_line, claim).charge(run);
+        let Some(needed) = needed.filter(|_| result.is_err()) else { return Ok(result) };
+        let ceiling = self.ceiling(is_line);
+        if ceiling < needed {
+            return Err(RunError::Failed(format!(
+                "{TOO_LARGE} (at least {} MiB, and the limit is {} MiB): send fewer rows or a smaller input, or \
+                 raise node.run_memory_max",
+                needed.div_ceil(MIB),
+                ceiling / MIB
+            )));
         }
+        claim.make(self, is_line, needed);
+        Err(RunError::Failed(CONTENDED.to_owned()))
+    }
+
+    /// Returns how far a run may fill the budget.
+    fn ceiling(&self, is_line: bool) -> u64 {
+        let limit = self.limit.load(Relaxed);
+        if is_line { limit } else { limit - limit / 4 }
+    }
+
+    fn try_add(&self, bytes: u64, ceiling: u64) -> bool {
+        let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= ceiling);
+        bytes == 0 || self.used.try_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    /// Sets the bytes that a claim waits for, and with 0 ends its wait.
+    fn set_waiting(&self, turn: Turn, bytes: u64) {
+        let mut waiting = lock(&self.waiting);
+        if bytes == 0 {
+            waiting.remove(&turn)
+        } else {
+            waiting.insert(turn, bytes)
+        };
+        self.waiting_bytes.store(waiting.values().sum(), Relaxed);
     }
 }
 
@@ -157,25 +243,36 @@ pub(crate) fn credit(bytes: u64) {
     let _ = ACCOUNT.try_with(|account| account.borrow_mut().iter_mut().for_each(|it| it.release(bytes)));
 }
 
-/// One run's share of the budget: the larger of `held` and `reserved`, until it is dropped. Its outputs then count in the
-/// limits for responses.
+/// One run's share of the budget, until it is dropped. Its outputs then count in the limits for responses.
 #[derive(Debug)]
 struct Account {
     budget: Arc<RunBudget>,
     limit: u64,
     /// How far this run may fill the budget.
     ceiling: u64,
+    /// What the claims that were waiting when it began need of that.
+    claimed_by_others: u64,
+    /// What its own claim has reserved.
+    granted: u64,
     held: u64,
-    reserved: u64,
     /// The bytes that the run would have held with the block that was rejected.
     needed: Option<u64>,
 }
 
 impl Account {
-    fn new(budget: &Arc<RunBudget>, is_line: bool) -> Self {
-        let limit = budget.limit.load(Relaxed);
-        let ceiling = if is_line { limit } else { limit - limit / 4 };
-        Self { budget: Arc::clone(budget), limit, ceiling, held: 0, reserved: 0, needed: None }
+    fn new(budget: &Arc<RunBudget>, is_line: bool, claim: &Claim) -> Self {
+        let last = Turn { is_ordinary: !is_line, ticket: u64::MAX };
+        let (turn, granted) = lock(&claim.0).as_ref().map_or((last, 0), |place| (place.turn, place.granted));
+        let has_waiters = budget.waiting_bytes.load(Relaxed) != 0;
+        Self {
+            budget: Arc::clone(budget),
+            limit: budget.limit.load(Relaxed),
+            ceiling: budget.ceiling(is_line),
+            claimed_by_others: if has_waiters { bytes_before(&lock(&budget.waiting), turn) } else { 0 },
+            granted,
+            held: 0,
+            needed: None,
+        }
     }
 
     /// Charges this thread's blocks to the account while `run` lasts. Also returns `needed`.
@@ -191,27 +288,19 @@ impl Account {
         (run(), ACCOUNT.with_borrow(|account| account.as_ref()?.needed))
     }
 
-    fn charged(&self) -> u64 {
-        self.held.max(self.reserved)
-    }
-
-    fn try_add(&self, bytes: u64, ceiling: u64) -> bool {
-        let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= ceiling);
-        bytes == 0 || self.budget.used.try_update(Relaxed, Relaxed, add).is_ok()
-    }
-
-    fn try_reserve(&mut self, bytes: u64) -> bool {
-        let has_capacity = self.try_add(bytes, self.ceiling);
-        self.reserved = if has_capacity { bytes } else { 0 };
-        has_capacity
+    /// Returns what counts as used while the run holds so much.
+    const fn charged(&self, held: u64) -> u64 {
+        if held <= SMALL_RUN_BYTES { 0 } else { held.saturating_sub(self.granted) }
     }
 
     fn try_allocate(&mut self, bytes: u64) -> bool {
         let held = self.held.saturating_add(bytes);
         // Small blocks are exempt only up to the limit, since a loop can accumulate any number of them.
-        let is_exempt = held <= SMALL_RUN_BYTES || (bytes < SMALL_BLOCK_BYTES && held <= self.limit);
-        let ceiling = if is_exempt { u64::MAX } else { self.ceiling };
-        let has_capacity = self.try_add(held.saturating_sub(self.charged()), ceiling);
+        let is_exempt = bytes < SMALL_BLOCK_BYTES && held <= self.limit;
+        // A claim that has been granted since is part of what is used.
+        let claimed = self.claimed_by_others.min(self.budget.waiting_bytes.load(Relaxed));
+        let ceiling = if is_exempt { u64::MAX } else { self.ceiling.saturating_sub(claimed) };
+        let has_capacity = self.budget.try_add(self.charged(held) - self.charged(self.held), ceiling);
         if has_capacity {
             self.held = held;
         } else {
@@ -221,23 +310,24 @@ impl Account {
     }
 
     fn release(&mut self, bytes: u64) {
-        let before = self.charged();
         // The block may be from before the run, or from another thread.
-        self.held = self.held.saturating_sub(bytes);
-        self.budget.used.fetch_sub(before - self.charged(), Relaxed);
+        let held = self.held.saturating_sub(bytes);
+        let freed = self.charged(self.held) - self.charged(held);
+        if freed != 0 {
+            self.budget.used.fetch_sub(freed, Relaxed);
+        }
+        self.held = held;
     }
 }
 
 impl Drop for Account {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.charged(), Relaxed);
+        self.release(self.held);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -249,7 +339,7 @@ mod tests {
     }
 
     fn holding(budget: &Arc<RunBudget>, mebibytes: u64) -> Account {
-        let mut other = Account::new(budget, false);
+        let mut other = Account::new(budget, false, &Claim::default());
         assert!(other.try_allocate(mebibytes * MIB));
         other
     }
@@ -257,7 +347,7 @@ mod tests {
     #[test]
     fn only_a_run_that_is_too_large_by_itself_fails_permanently() {
         let budget = RunBudget::new(Some(100 * MIB));
-        let shortage = |is_line, blocks| budget.run(is_line, || false, || allocates(blocks)).err();
+        let shortage = |is_line, blocks| budget.run(is_line, &Claim::default(), || allocates(blocks)).err();
         let shortage = |is_line, blocks| shortage(is_line, blocks).map(|error| Shortage::of(&error).unwrap());
         assert_eq!(
             [shortage(false, &[40, 35]), shortage(false, &[40, 36])],
@@ -276,26 +366,29 @@ mod tests {
     }
 
     #[test]
-    fn a_contended_run_holds_nothing_while_it_waits_and_then_has_its_memory() {
-        let budget = RunBudget::new(Some(100 * MIB));
-        let (other, attempts) = (Cell::new(Some(holding(&budget, 40))), Cell::new(0));
-        let may_wait = || budget.used.load(Relaxed) == 40 * MIB && other.take().is_some();
-        let ran = budget.run(false, may_wait, || {
-            attempts.set(attempts.get() + 1);
-            assert!(attempts.get() == 1 || !Account::new(&budget, false).try_allocate(16 * MIB));
-            allocates(&[30, 30])
-        });
-        assert_eq!((ran, attempts.get(), budget.used.load(Relaxed)), (Ok(Ok(())), 2, 0));
+    fn a_contended_run_holds_nothing_while_it_waits_and_no_later_run_takes_its_memory() {
+        let (budget, claim) = (RunBudget::new(Some(100 * MIB)), Claim::default());
+        let mut earlier = holding(&budget, 40);
+        assert!(budget.run(false, &claim, || allocates(&[30, 30])).is_err());
+        assert_eq!((budget.used.load(Relaxed), claim.try_grant()), (40 * MIB, false));
+        assert!(earlier.try_allocate(10 * MIB), "a run that has begun may finish");
+        let later = |is_line, block| budget.run(is_line, &Claim::default(), || allocates(&[block])).is_ok();
+        assert_eq!([later(false, 5), later(false, 4), later(true, 50)], [false, true, true]);
+        drop(earlier);
+        assert!(claim.try_grant());
+        assert_eq!(budget.run(false, &claim, || allocates(&[30, 30])), Ok(Ok(())));
+        drop(claim);
+        assert_eq!((budget.used.load(Relaxed), budget.waiting_bytes.load(Relaxed)), (0, 0));
     }
 
     #[test]
     fn a_panic_and_a_model_error_leave_nothing_charged() {
         let budget = RunBudget::new(Some(100 * MIB));
         let panics = || allocates(&[9]).map(|()| panic!("a defect"));
-        assert!(crate::backend::guarded(|| budget.run::<(), _>(false, || true, panics)).is_err());
+        assert!(crate::backend::guarded(|| budget.run::<(), _>(false, &Claim::default(), panics)).is_err());
         let error = RunError::Failed("a wrong shape".to_owned());
         assert_eq!(
-            budget.run(false, || true, || allocates(&[9]).and(Err::<(), _>(error.clone()))),
+            budget.run(false, &Claim::default(), || allocates(&[9]).and(Err::<(), _>(error.clone()))),
             Ok(Err(error))
         );
         assert_eq!((budget.used.load(Relaxed), RunBudget::current_limit()), (0, None));
@@ -307,12 +400,45 @@ mod tests {
     }
 
     proptest! {
+        /// Requests begin one a tick, and hold their blocks for some ticks. A flood never ends.
+        #[test]
+        fn a_request_runs_within_the_time_of_those_before_it(
+            blocks in prop::collection::vec(5..25_u64, 1..=3),
+            flood in (5..30_u64, 2..6_usize),
+            begins_at in 0..10_usize,
+        ) {
+            let (budget, (flood_block, ticks)) = (RunBudget::new(Some(100 * MIB)), flood);
+            let (mut queued, mut running) = (Vec::new(), Vec::<(usize, Account, Claim)>::new());
+            let mut started_at = None;
+            for now in 0..200 {
+                running.retain(|(ends_at, ..)| now < *ends_at);
+                queued.push((now == begins_at, Claim::default()));
+                // The newest asks first, so only the budget keeps the order.
+                for (is_own, claim) in queued.extract_if(.., |_| true).collect::<Vec<_>>().into_iter().rev() {
+                    let mut account = claim.try_grant().then(|| Account::new(&budget, false, &claim));
+                    let needs = if is_own { &blocks[..] } else { &[flood_block] };
+                    let has_all = |account: &mut Account| needs.iter().all(|block| account.try_allocate(block * MIB));
+                    if let Some(account) = account.take_if(has_all) {
+                        started_at = started_at.or(is_own.then_some(now));
+                        running.push((now + ticks, account, claim));
+                        continue;
+                    }
+                    if let Some(needed) = account.take().and_then(|account| account.needed) {
+                        claim.make(&budget, false, needed);
+                    }
+                    queued.insert(0, (is_own, claim));
+                }
+                prop_assert!(running.iter().map(|(_, account, _)| account.held).sum::<u64>() <= 75 * MIB);
+            }
+            prop_assert!(started_at.is_some_and(|at| at <= (begins_at + blocks.len() + 1) * (ticks + 1)), "{started_at:?}");
+        }
+
         #[test]
         fn runs_stay_within_the_budget_and_leave_the_inspections_reserve(
             events in prop::collection::vec((0..4_usize, any::<bool>(), 5..60_u64), 0..200),
         ) {
             let budget = RunBudget::new(Some(100 * MIB));
-            let mut runs: Vec<_> = (0..4).map(|_| (Account::new(&budget, false), Vec::new())).collect();
+            let mut runs: Vec<_> = (0..4).map(|_| (Account::new(&budget, false, &Claim::default()), Vec::new())).collect();
             for (run, is_freed, block) in events {
                 let before: u64 = runs.iter().flat_map(|(_, blocks)| blocks).sum();
                 let (account, blocks) = &mut runs[run];
@@ -323,7 +449,7 @@ mod tests {
                     prop_assert_eq!(is_taken, before + block <= 75);
                     blocks.extend(is_taken.then_some(block));
                 }
-                prop_assert!(Account::new(&budget, true).try_allocate(25 * MIB));
+                prop_assert!(Account::new(&budget, true, &Claim::default()).try_allocate(25 * MIB));
             }
             drop(runs);
             prop_assert_eq!(budget.used.load(Relaxed), 0);

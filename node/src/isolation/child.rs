@@ -5,7 +5,7 @@ use std::{fs, io, os::unix::net::UnixStream, sync::Arc, thread};
 use crossbeam_channel::{Receiver, bounded};
 use lineside_node_runtime::{
     backend::{Backend as _, OnnxRuntime, STACK_BYTES, Session, Stopper},
-    run_budget::RunBudget,
+    run_budget::{Claim, RunBudget},
     threads::NICENESS,
 };
 use lineside_wire::{PayloadBuilder, decode_part};
@@ -52,7 +52,10 @@ fn work(request: &OpenRequest, from: Incoming, to: &UnixStream) -> io::Result<()
     let runs = listen(from, session.stopper())?;
     for Run { inputs, wanted, memory_max } in runs {
         let budget = RunBudget::new(Some(memory_max.unwrap_or(u64::MAX)));
-        send_run_response(to, budget.run(false, || false, || session.run(&inputs, &wanted)).flatten())?;
+        send_run_response(
+            to,
+            budget.run(false, &Claim::default(), || session.run(&inputs, &wanted)).flatten(),
+        )?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use lineside_mesh::Cancelled;
+use lineside_node_runtime::run_budget::Claim;
 use lineside_node_tasks::Request;
 use lineside_wire::{Fault, FaultCode, InferResult, PayloadBuilder, RunReport, Tensor, split_pieces};
 use tokio::time::Instant;
@@ -68,6 +69,7 @@ impl StepQueue {
         };
         let reply = Reply::Internal(Box::new(reply));
         let job = QueuedRequest {
+            memory: Claim::default(),
             request,
             step: None,
             cache_key: None,

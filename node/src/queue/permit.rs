@@ -122,7 +122,8 @@ impl Permit {
         }
     }
 
-    fn set_running(&mut self, holds_session: bool) {
+    /// Marks the call as running, with a session or without.
+    pub(crate) fn set_running(&mut self, holds_session: bool) {
         if self.state == State::Responding {
             return;
         }

@@ -1,7 +1,11 @@
 //! Tests of the scheduler, with threads as sessions.
 
 use std::{
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc,
+    },
     thread,
 };
 
@@ -62,6 +66,23 @@ impl Sessions {
 
 fn rules(max_size: u64, max_delay: Duration) -> BatchRules {
     BatchRules { max_size, max_delay, ..BatchRules::default() }
+}
+
+#[test]
+fn a_parked_call_holds_no_session_and_is_next_once_it_is_ready() {
+    static IS_READY: AtomicBool = AtomicBool::new(false);
+    let (push, scheduler) = Scheduler::new(rules(1, Duration::ZERO), 64);
+    scheduler.park(waiting(0, None), |_| IS_READY.load(Relaxed));
+    (1..3).for_each(|job| push.try_send(waiting(job, None)).unwrap());
+    let sessions = Sessions::at(scheduler, 1);
+    for expected in [1, 0, 2] {
+        let (go, jobs) = sessions.next();
+        assert_eq!(jobs, [expected]);
+        IS_READY.store(true, Relaxed);
+        go.send(()).unwrap();
+    }
+    drop(push);
+    sessions.end();
 }
 
 #[test]

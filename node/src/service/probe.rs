@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use lineside_mesh::Incoming;
+use lineside_node_runtime::run_budget::Claim;
 use lineside_node_tasks::{Request, check::TensorRequest};
 use lineside_wire::{
     Fault, FaultCode, decode_part,
@@ -73,6 +74,7 @@ impl NodeState {
         // The worker makes the inputs, since network threads never compute.
         let fitting = TensorRequest { inputs: Vec::new(), wanted: Vec::new() };
         let job = QueuedRequest {
+            memory: Claim::default(),
             request: Request::Tensors { fitting, classes: Vec::new(), rows: 1 },
             step: None,
             cache_key: None,

@@ -12,7 +12,7 @@ use lineside_node_repository::settings::{Batching, BatchingMode, Execution, Opti
 use lineside_node_runtime::{
     backend::{Backend, OWN_POOLS_MAX, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
     measure::{self, Measurement},
-    run_budget::{RunBudget, Shortage},
+    run_budget::{Claim, RunBudget, Shortage},
 };
 use lineside_testing::eventually;
 use lineside_wire::{AlignedBuffer, Datatype, Tensor};
@@ -138,7 +138,7 @@ fn a_run_above_its_budget_fails_by_name_and_its_session_serves_on() {
     let mut run = |mebibytes: usize, is_line| {
         let buffer = AlignedBuffer::copy_of(&vec![0; mebibytes << 20]);
         let input = [Tensor::new("x", Datatype::Fp32, vec![buffer.len() as u64 / 4], buffer).unwrap()];
-        let outputs = budget.run(is_line, || false, || session.run(&input, &[0]));
+        let outputs = budget.run(is_line, &Claim::default(), || session.run(&input, &[0]));
         outputs.map(|outputs| numbers(&outputs.unwrap()[0]))
     };
     let error = run(49, false).unwrap_err();

@@ -8,7 +8,7 @@ use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use super::{
-    Worker, WorkerResources,
+    Worker,
     work::{RunSummary, Work, running},
 };
 use crate::{
@@ -26,8 +26,8 @@ impl Worker {
         let stop = Arc::new(StopSignal::new());
         self.resources.slot.renew(Arc::clone(&stop) as _);
         while let Some(batch) = self.resources.scheduler.next() {
-            let work = Work { resources: &self.resources, taken: Instant::now() };
             let priority = batch.first().map_or(0, |first| first.meta.priority);
+            let work = Work { resources: &self.resources, taken: Instant::now() };
             for job in work.wanted(batch) {
                 work.coordinate(&pipeline, job, priority, &stop);
             }
@@ -58,6 +58,10 @@ impl Work<'_> {
                 resources.counters.record_success(&[run], queue, job.arrived.elapsed(), now_ms());
                 self.answer(job, tensors, &RunSummary { took, saved, batch: 1 });
             }
+            Err(_) if job.memory.is_waiting() => {
+                job.permit.set_running(false);
+                resources.await_memory(job, priority);
+            }
             Err(fault) => {
                 if stopped {
                     resources.counters.stopped();
@@ -84,10 +88,12 @@ impl Work<'_> {
             let cores = pipeline.stable.steps.iter().map(|step| step.model.line_cores).max();
             self.resources.instances.line().reserve(cores.unwrap_or(1))
         });
-        let WorkerResources { instances, slot, queue, .. } = self.resources;
+        let instances = &self.resources.instances;
         let decode = || instances.on_one_core(|| decode(&pipeline.stable, &fitting.inputs));
-        let image = Runner::new(instances, slot, queue, is_line).within_budget(decode);
+        let image = Runner::new(instances, &job.memory, is_line).within_budget(decode);
         let image = image.map_err(|shortage| self.fault(shortage.into(), false))??;
+        // Its steps make their own claims.
+        drop(std::mem::take(&mut job.memory));
         job.permit.await_steps();
         let terms = StepTerms { caller: job.permit.caller(), priority, is_line, deadline: job.deadline };
         let input = PipelineInput { image, inputs: &fitting.inputs, params: &call.params };

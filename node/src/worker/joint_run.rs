@@ -1,6 +1,9 @@
 //! Runs several calls as one batch.
 
-use lineside_node_runtime::backend::{RunError, Session, guarded};
+use lineside_node_runtime::{
+    backend::{RunError, Session, guarded},
+    run_budget::Claim,
+};
 use lineside_node_tasks::{Request, Run, TaskContext, TaskError, check::TensorRequest};
 use lineside_wire::{Fault, InvalidTensor, Tensor};
 use tokio::time::Instant;
@@ -64,8 +67,9 @@ impl Work<'_> {
         slot.begin(jobs.iter().map(running));
         jobs.iter().map(|job| job.deadline).max().into_iter().for_each(|last| canceller.wake_by(last));
         let mut begun = Instant::now();
-        // An inspection is never batched.
-        let mut session = ElasticSession::new(session, instances, slot, queue, false);
+        // An inspection is never batched. A batch does not wait for memory: its calls then run alone.
+        let claim = Claim::default();
+        let mut session = ElasticSession::new(session, instances, slot, queue, &claim, false);
         let mut context = TaskContext::new(&mut session, &wanted);
         let outcome = guarded(|| self.joined(&items, &rows, &mut context));
         let stopped = slot.end();

@@ -31,7 +31,7 @@ impl Work<'_> {
         let WorkerResources { slot, canceller, instances, queue, .. } = self.resources;
         slot.begin([running(&job)]);
         canceller.wake_by(job.deadline);
-        let mut session = ElasticSession::new(session, instances, slot, queue, false);
+        let mut session = ElasticSession::new(session, instances, slot, queue, &job.memory, false);
         let paused_before = session.paused();
         let outcome = guarded(|| measure::time_warm_run(&mut session, &warm_up.settings));
         let is_stopped = slot.end();

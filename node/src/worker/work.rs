@@ -17,15 +17,12 @@ use tracing::warn;
 use super::WorkerResources;
 use crate::{
     batcher::WaitingRequest,
-    cancellation::{RunningCall, fault_if_abandoned},
+    cancellation::{RunningCall, fault_if_abandoned, lack_of_memory},
     elastic::ElasticSession,
     reply::{Reply, SavedTime, response_parts},
     request::QueuedRequest,
     statistics::now_ms,
 };
-
-/// The retry delay for a call that other runs have left no memory.
-const MEMORY_RETRY_MS: u64 = 500;
 
 /// The context of the calls that a worker dequeued together.
 #[derive(Clone, Copy)]
@@ -70,17 +67,23 @@ impl Work<'_> {
         self.send_fault(job, fault, Duration::ZERO);
     }
 
-    /// Runs one call, whose permit is already marked as running, and responds.
+    /// Runs one call, whose permit is already marked as running, and responds. Returns the call instead if it must
+    /// wait for memory.
     ///
     /// # Errors
     /// Returns the message if the engine panicked. The call has had a response.
-    pub(super) fn run_single(mut self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
+    pub(super) fn run_single(
+        mut self,
+        session: &mut dyn Session,
+        mut job: QueuedRequest,
+    ) -> Result<Option<QueuedRequest>, String> {
         let WorkerResources { slot, canceller, instances, queue, .. } = self.resources;
         let mut begun = Instant::now();
         let check_active = || check_active(&job);
         slot.begin([running(&job)]);
         canceller.wake_by(job.deadline);
-        let mut session = ElasticSession::new(session, instances, slot, queue, job.permit.is_line());
+        let mut session =
+            ElasticSession::new(session, instances, slot, queue, &job.memory, job.permit.is_line());
         let mut context = TaskContext::new(&mut session, &check_active);
         let outcome = guarded(|| self.outputs(&job, &mut context));
         let stopped = slot.end();
@@ -96,13 +99,17 @@ impl Work<'_> {
                 let queue = self.taken.saturating_duration_since(job.arrived);
                 self.resources.counters.record_success(&runs, queue, job.arrived.elapsed(), now_ms());
                 self.answer(job, outputs, &RunSummary { took, saved, batch: 1 });
-                Ok(())
+                Ok(None)
             }
             Ok(Err(TaskError::Run(RunError::Stopped))) if stopped => {
                 self.resources.counters.stopped();
                 job.permit.record_aborted_run(took);
                 self.fail_stopped(job, &runs, took);
-                Ok(())
+                Ok(None)
+            }
+            Ok(Err(TaskError::Run(_))) if job.memory.is_waiting() => {
+                job.permit.set_running(false);
+                Ok(Some(job))
             }
             Ok(Err(failure)) => {
                 // A call that was rejected before the model ran is not a sample of the run time.
@@ -110,7 +117,7 @@ impl Work<'_> {
                     job.permit.record_run(took, 1);
                 }
                 self.fail(job, &self.fault(failure, !runs.is_empty()), &runs, took);
-                Ok(())
+                Ok(None)
             }
             Err(panic) => {
                 self.fail(job, &self.panicked(), &runs, took);
@@ -157,9 +164,7 @@ impl Work<'_> {
                     let text = format!("{name} cannot run this input: {error}");
                     Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::LimitExceeded, text) }
                 }
-                // An aborted run has no effect, so the call may be repeated.
-                Some(_) => Fault::new(FaultCode::Busy, format!("{name} cannot run now: {error}"))
-                    .retry_after_ms(MEMORY_RETRY_MS),
+                Some(_) => lack_of_memory(name),
             },
             TaskError::Run(RunError::Killed(end)) => {
                 let version = self.resources.id.version;
