@@ -165,13 +165,8 @@ impl BodyLimits {
     }
 }
 
-/// Maximum preallocation for a declared length, in bytes: an image fits, and a thousand bodies that never arrive do no
-/// harm.
-const PREALLOCATED_BYTES_MAX: usize = 1 << 20;
-
-/// The factor by which a buffer grows towards the declared length. Doubling would copy a 15 MB image once more, and
-/// unwritten pages take no memory.
-const GROWTH_MAX: usize = 16;
+/// The factor by which a buffer grows towards the declared length, and so the most that it exceeds what has arrived.
+const GROWTH: usize = 4;
 
 /// Maximum size of an unused body that is drained, in bytes: about what arrives in a segment or two.
 const DRAIN_BYTES_MAX: u64 = 16 << 10;
@@ -284,7 +279,7 @@ pub(crate) async fn collect_observed(
     }
     let skipped =
         (tensors_at % TENSOR_ALIGN + LENGTH_BYTES).next_multiple_of(TENSOR_ALIGN) - tensors_at % TENSOR_ALIGN;
-    let mut bytes = BytesMut::with_capacity(skipped + declared.min(PREALLOCATED_BYTES_MAX).max(first.len()));
+    let mut bytes = BytesMut::with_capacity(capacity_for(skipped + first.len(), skipped + declared));
     bytes.resize(skipped, 0);
     let mut piece = first;
     loop {
@@ -294,8 +289,7 @@ pub(crate) async fn collect_observed(
         reserved.grow(piece.len())?;
         upload.on_bytes(piece.len(), Instant::now());
         if bytes.capacity() < bytes.len() + piece.len() {
-            let capacity = (skipped + declared).min(GROWTH_MAX * bytes.capacity());
-            bytes.reserve(capacity.saturating_sub(bytes.len()));
+            bytes.reserve(capacity_for(bytes.len() + piece.len(), skipped + declared) - bytes.len());
         }
         bytes.extend_from_slice(&piece);
         // Dropping the piece lets the connection reuse its read buffer, which is still in the CPU cache.
@@ -312,6 +306,12 @@ pub(crate) async fn collect_observed(
             None => return Ok((Collected::with_length(bytes, skipped), reserved)),
         }
     }
+}
+
+/// Returns the capacity for so many bytes of a body. Counted down from the declared length, the steps copy a third of it.
+fn capacity_for(bytes: usize, declared: usize) -> usize {
+    let steps = std::iter::successors(Some(declared), |step| Some(step / GROWTH));
+    steps.take_while(|step| bytes.max(1) <= *step).last().unwrap_or(bytes)
 }
 
 /// Waits for the next piece while `work` runs. That is polled first, so it also sees the last piece.
