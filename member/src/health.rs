@@ -135,13 +135,12 @@ impl HealthMonitor {
                     subject::REQUESTS,
                     rejections.check(gateway.shared.request_counts(), &survey, now),
                 );
-                let hung = gateway
-                    .shared
-                    .timeouts
-                    .hung(now)
-                    .into_iter()
-                    .filter(|model| survey.0.contains_key(model));
-                self.publish(subject::TIMEOUTS, hung.map(hung_model).collect());
+                let mut hung = gateway.shared.timeouts.hung(now);
+                hung.retain(|model| survey.0.contains_key(model));
+                let failing =
+                    self.cluster_state.failing_models().into_iter().filter(|it| !hung.contains(&it.model));
+                self.publish(subject::EJECTED, failing.map(|it| failing_model(it.model, &it.node)).collect());
+                self.publish(subject::TIMEOUTS, hung.into_iter().map(hung_model).collect());
             }
         }
     }
@@ -331,6 +330,19 @@ impl HealthMonitor {
         if let Some(state) = self.local.set_diagnostics(about, diagnostics) {
             self.discovery.own(state);
         }
+    }
+}
+
+fn failing_model(model: ModelName, node: &str) -> Diagnostic {
+    let message = format!(
+        "{model} fails or hangs on {node}, so its requests go to any other node that has it. Check the log of {node}, or \
+         restart it"
+    );
+    Diagnostic {
+        severity: Severity::Problem,
+        about: subject::EJECTED.to_owned(),
+        model: Some(model),
+        message,
     }
 }
 

@@ -117,8 +117,10 @@ def test_the_only_node_outlasts_an_idle_nat_a_rebinding_and_restarts(plant):
     # The duration is what is tested.
     time.sleep(NAT_IDLE_S + 5)
     assert hub.infer().status == 200
-    plant.restart_router(cell.machine, "2000-2999")
-    plant.wait_until(lambda: hub.infer().status == 200, 5)
+    with no_request_is_lost(hub):
+        for ports in "2000-2999", "3000-3999":
+            plant.restart_router(cell.machine, ports)
+            until_it_serves(plant, hub, cell)
     for member in hub, cell:
         member.kill()
         member.start()

@@ -65,7 +65,7 @@ pub enum CallError {
         reason: String,
     },
     /// Every peer that was tried and could serve the model is at capacity. Nothing was run; retry after `retry_after`.
-    #[error("{} busy; try again in {retry_after:?}", busy_subject(*nodes, model))]
+    #[error("{} busy{}; try again in {retry_after:?}", busy_subject(*nodes, model), in_brackets(reason))]
     AllBusy {
         /// The requested model.
         model: ModelName,
@@ -73,6 +73,8 @@ pub enum CallError {
         nodes: usize,
         /// How long to wait before retrying.
         retry_after: Duration,
+        /// What the last of these peers said.
+        reason: String,
     },
     /// The connection was lost or the response was invalid, and no further retry was possible. The model may have run.
     #[error("lost {node} before its response, after {attempts} attempts: {reason}")]
@@ -109,6 +111,10 @@ fn busy_subject(nodes: usize, model: &ModelName) -> String {
         1 => format!("the node tried for {model} is"),
         nodes => format!("all {nodes} nodes tried for {model} are"),
     }
+}
+
+fn in_brackets(text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!(" ({text})") }
 }
 
 fn late(attempts: u8) -> String {

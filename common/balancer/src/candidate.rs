@@ -1,6 +1,6 @@
 //! The peers that a balancer picks from, as discovery or the member list describes them.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, ops::Range, sync::Arc};
 
 use lineside_wire::{LoadReport, ModelName, ModelState, ModelVersion, NodeId, Standing};
 
@@ -124,7 +124,8 @@ impl Candidate {
         };
         let Serves::Models(models) = &self.serves else { return (Fit::Ready, None) };
         let mut best = (Fit::Unknown, None);
-        for (index, served) in models.iter().enumerate().filter(|(_, served)| served.name == *name) {
+        for index in self.versions_of(name) {
+            let served = &models[index];
             let fit = match served.state {
                 _ if has_schema && !served.keeps_schemas => Fit::NoSchemas,
                 _ if version.is_some_and(|version| version != served.version || served.is_withdrawn) => {
@@ -154,6 +155,13 @@ impl Candidate {
             }
             Wanted::Anything | Wanted::Model(..) | Wanted::ModelWithSchema(..) => None,
         }
+    }
+
+    /// Returns the positions of a model's versions in [`Self::models`], which the balancer keeps sorted by name.
+    pub(crate) fn versions_of(&self, name: &ModelName) -> Range<usize> {
+        let models = self.models();
+        let first = models.partition_point(|served| served.name < *name);
+        first..first + models[first..].iter().take_while(|served| served.name == *name).count()
     }
 
     /// Returns a node's models. A gateway has none.

@@ -11,14 +11,18 @@
 //! | Connection lost, or internal error | Maybe | Retry once, after a short backoff |
 //! | The peer's process died | Maybe | Retry once, without backoff |
 //! | A second peer's process died | Maybe | Fail as not retryable: the request may be the cause |
-//! | A second peer's port was closed before the retry | No | Reroute at once to an untried peer |
+//! | The peer of a retry does not respond to its ping | No | Reroute to an untried peer |
 //! | The peer stalled | Maybe | Start a concurrent attempt; the first response wins |
 //! | The model failed | Yes | Retry once on another peer, to distinguish bad input from a bad peer |
 //! | Too large for the node's memory | – | Reroute at once to an untried peer, which may have more |
 //! | Invalid request | – | Fail: every peer would reject it |
 //! | Deadline exceeded | – | Fail |
 //!
-//! A call makes at most the configured number of attempts (three by default), of which at most two may have run the
+//! The limit on attempts (three by default) counts runs and busy responses. Other attempts ran nothing to its end, and
+//! beyond the limit they draw on the retry budget. Once a peer has been lost or has stalled, the next one must respond to
+//! a ping before it gets the call. After a connection was lost in silence, its peer may be dialled again.
+//!
+//! At most two attempts may have run the
 //! model. If one of two concurrent attempts is lost, the call waits for the other. While more than half of the peers
 //! that could serve a call are busy, it is neither retried nor hedged, unless its peer's process died.
 //!
@@ -67,6 +71,9 @@ pub(crate) const ATTEMPTS_MAX: NonZeroU8 = NonZeroU8::new(3).expect("3 is not 0"
 /// The longest backoff before a retry. Full jitter keeps calls that failed together from retrying together.
 const BACKOFF: Duration = Duration::from_millis(10);
 
+/// The pause before peers are dialled again, after all connections were lost in silence. Their addresses may have changed.
+pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(500);
+
 /// The retry hint for the caller if no busy peer gave one.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -97,6 +104,12 @@ pub(crate) struct History {
     attempts_max: NonZeroU8,
     tried: SmallVec<NodeId, 1>,
     attempts: u8,
+    /// Attempts that ran nothing to its end, and do not count towards the limit.
+    refunded: u8,
+    /// Whether a peer was lost or has stalled. The same cause may have struck others.
+    saw_outage: bool,
+    /// Whether a connection was lost although its peer's process may live.
+    saw_silence: bool,
     /// Attempts that may have run the model.
     runs: u8,
     /// Attempts during which the peer's process died.
@@ -105,6 +118,8 @@ pub(crate) struct History {
     busy: usize,
     /// The shortest retry hint of the busy peers.
     retry_after: Option<Duration>,
+    /// What the last busy peer said.
+    busy_reason: String,
     /// The last rejection by a node's link. It says more than that the node is busy.
     link_full: Option<Box<CallError>>,
     /// The error of the last node that had too little memory for the input.
@@ -131,10 +146,14 @@ impl History {
             has_session: context.session.is_some(),
             tried: SmallVec::new(),
             attempts: 0,
+            refunded: 0,
+            saw_outage: false,
+            saw_silence: false,
             runs: 0,
             crashes: 0,
             busy: 0,
             retry_after: None,
+            busy_reason: String::new(),
             link_full: None,
             too_large: None,
             not_found: 0,
@@ -164,10 +183,41 @@ impl History {
         self.not_found > 0 || !self.reasons.is_empty()
     }
 
-    /// Returns whether a peer's process has died during an attempt.
+    /// Returns whether a node had too little memory for the call.
     #[must_use]
-    pub(crate) const fn saw_crash(&self) -> bool {
-        self.crashes > 0
+    pub(crate) const fn saw_too_large(&self) -> bool {
+        self.too_large.is_some()
+    }
+
+    /// Returns whether the next peer must respond to a ping before it gets the call.
+    #[must_use]
+    pub(crate) const fn saw_outage(&self) -> bool {
+        self.saw_outage
+    }
+
+    /// Records that the peer of an attempt in flight has stalled.
+    pub(crate) const fn on_stall(&mut self) {
+        self.saw_outage = true;
+    }
+
+    /// Returns whether the next attempt exceeds the limit, and is possible only because others ran nothing.
+    #[must_use]
+    pub(crate) const fn is_beyond_limit(&self) -> bool {
+        self.attempts_max.get() <= self.attempts
+    }
+
+    /// Returns whether the peers may be dialled again once all have been tried.
+    #[must_use]
+    pub(crate) fn may_redial(&self, left: Duration) -> bool {
+        self.saw_silence && self.may_retry() && !self.saw_busy() && REDIAL_AFTER < left
+    }
+
+    /// Returns the error of a call that the retry budget keeps from an untried peer, which might have run it.
+    #[must_use]
+    pub(crate) fn denied(mut self, params: &InferParams) -> CallError {
+        self.reasons.extend(self.too_large.take().map(|error| error.to_string()));
+        self.reasons.push("the retry budget allows no further attempt".to_owned());
+        self.give_up(params)
     }
 
     /// Returns the number of attempts started.
@@ -191,7 +241,12 @@ impl History {
     /// Returns whether an unsent attempt may be cancelled in favour of another peer.
     #[must_use]
     pub(crate) const fn may_reroute(&self) -> bool {
-        !self.has_session && !self.is_exhausted()
+        // It will not count, so the attempts before it decide.
+        let counted = self.attempts.saturating_sub(self.refunded).saturating_sub(1);
+        !self.has_session
+            && 1 < self.attempts_max.get()
+            && counted < self.attempts_max.get()
+            && self.attempts < u8::MAX
     }
 
     /// Records the start of an attempt, and returns its zero-based number.
@@ -239,8 +294,12 @@ impl History {
     ) -> Next {
         match kind {
             AttemptFailure::Busy { retry_after } => {
+                if let CallFailure::Fault { fault, .. } = failure {
+                    self.busy_reason = fault.message;
+                }
                 self.busy += 1;
                 self.retry_after = [self.retry_after, retry_after].into_iter().flatten().min();
+                return Next::Reroute;
             }
             AttemptFailure::ModelNotFound => self.not_found += 1,
             AttemptFailure::NoState if self.has_session => {
@@ -277,6 +336,8 @@ impl History {
                 return Next::GiveUp(self.final_error(error));
             }
         }
+        // A limit of 1 disables failover.
+        self.refunded = self.refunded.saturating_add((self.attempts_max.get() > 1).into());
         Next::Reroute
     }
 
@@ -290,6 +351,8 @@ impl History {
         self.runs += 1;
         let has_died = matches!(failure, CallFailure::Lost { died: true, .. });
         self.crashes += u8::from(has_died);
+        self.saw_outage = true;
+        self.saw_silence |= matches!(failure, CallFailure::Lost { died: false, .. });
         let is_poison = self.crashes >= CRASHES_MAX;
         let error = if is_poison {
             poison_error(&failure, self.attempts)
@@ -330,7 +393,10 @@ impl History {
     /// Returns whether further attempts are ruled out, even if untried peers remain.
     #[must_use]
     pub(crate) const fn is_exhausted(&self) -> bool {
-        self.attempts_max.get() <= self.attempts || (self.has_session && self.saw_busy())
+        let counted = self.attempts.saturating_sub(self.refunded);
+        self.attempts_max.get() <= counted
+            || self.attempts == u8::MAX
+            || (self.has_session && self.saw_busy())
     }
 
     /// Makes all peers eligible again, and refunds the attempts that ran nothing. Returns `false` if the attempts that
@@ -340,7 +406,7 @@ impl History {
             return false;
         }
         self.tried.clear();
-        self.attempts = self.runs;
+        (self.attempts, self.refunded) = (self.runs, 0);
         self.busy = 0;
         true
     }
@@ -363,7 +429,7 @@ impl History {
         }
         if self.busy > 0 {
             let retry_after = self.retry_after.unwrap_or(RETRY_AFTER);
-            return CallError::AllBusy { model, nodes: self.busy, retry_after };
+            return CallError::AllBusy { model, nodes: self.busy, retry_after, reason: self.busy_reason };
         }
         // After the busy peers, since one of them may have the memory.
         if let Some(error) = self.too_large.take() {

@@ -16,7 +16,7 @@
 //! [`Pool::infer`]. Both lead to `pool/race.rs`. The [`Pool`] does the I/O and reads the clock. The [`Balancer`], the
 //! [`Budget`] and the `failover` module only decide, and take the time as an argument.
 //!
-//! A *call* consists of one or more *attempts*, three at most by default ([`Tries`]). Each attempt holds a [`Lease`] on
+//! A *call* consists of one or more *attempts*, which [`Tries`] limits. Each attempt holds a [`Lease`] on
 //! a *peer* and ends with an [`Outcome`]. An attempt that ran nothing is *rerouted* at once. One that may have run is
 //! *retried* once, unless it belongs to a session. `failover.rs` has the full table. Dropping a future or a stream
 //! cancels its call.
@@ -27,7 +27,7 @@
 //! |---|---|
 //! | Peer | A node or gateway that can be called. A [`Candidate`] is its description in the member list |
 //! | Slots | The number of calls that a peer can run at once |
-//! | Replica | One version of a model on one node, with its own speed and its own limit on concurrent runs |
+//! | Replica | One version of a model on one node, with its own speed, health and limit on concurrent runs |
 //! | Score | A call's predicted time on a peer: link, wait and run ([`Predictions`]) |
 //! | Cost, slowness | The run time of a request's size, and a replica's multiple of it |
 //! | Probe | A warm-up run, a bounded transfer or a call that renews an expired estimate ([`Pool::probe`]) |
@@ -96,7 +96,7 @@ mod transport;
 pub use alarm::Alarm;
 pub use attempt_record::FailedAttempt;
 pub use balancer::{
-    Balancer, Balancing, EjectionReason, Lease, NoLease, Outcome, Panic, PeerStatistics, Policy,
+    Balancer, Balancing, EjectionReason, FailingModel, Lease, NoLease, Outcome, Panic, PeerStatistics, Policy,
 };
 pub use budget::{Budget, TryCounts, Why};
 pub use call::{CallError, InferCall, InferReply};

@@ -15,9 +15,11 @@ mod text;
 use std::{num::NonZeroU8, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use lineside_mesh::{CallFailure, Demand, Destination, Forecast, Mesh, Reply};
+use lineside_mesh::{CallFailure, Demand, Destination, Forecast, Mesh, Outbound, Reply};
 use lineside_util::time::micros;
-use lineside_wire::{InferParams, LoadReport, ModelName, NodeId, Parameter, RunReport, decode_part};
+use lineside_wire::{
+    Empty, InferParams, LoadReport, ModelName, NodeId, Parameter, RunReport, decode_part, method,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -66,7 +68,8 @@ pub struct Pool<T> {
 pub struct Tries {
     /// The most attempts per call, including the first. The default is 3, and 1 disables failover.
     ///
-    /// Regardless of this limit, an inference is not retried after two attempts that may have run the model.
+    /// A peer that is unreachable, lacks the model or has too little memory does not count, as far as the retry budget
+    /// allows. Regardless of this limit, an inference is not retried after two attempts that may have run the model.
     pub attempts_max: NonZeroU8,
     /// How long a peer may leave a call's packets unacknowledged before the call is also sent to another peer. A slow
     /// model does not trigger this, because its peer still acknowledges packets.
@@ -218,7 +221,8 @@ impl<T: Transport> Pool<T> {
             return Err(NoLease::Exhausted);
         }
         let wanted = Wanted::Model(&call.params.model, call.params.version);
-        let (shape, now) = (CallShape { is_rerouted: history.saw_unavailable(), ..shape }, now.into_std());
+        let (is_rerouted, was_too_large) = (history.saw_unavailable(), history.saw_too_large());
+        let (shape, now) = (CallShape { is_rerouted, was_too_large, ..shape }, now.into_std());
         if let Some(session) = &call.context.session {
             return self.balancer.lease_owner(session, wanted, history.tried(), shape, now);
         }
@@ -240,24 +244,27 @@ impl<T: Transport> Pool<T> {
         }
     }
 
-    /// Runs an attempt that follows a crash, and fails it as unsent if its peer was already dead.
+    /// Waits until a peer responds. Its failure is that of an attempt that was never sent.
     ///
-    /// A connection to a dead process looks open until it is used. Without the probe, two nodes that died unnoticed
-    /// would use up the call's runs, and the call would be blamed for both crashes.
-    async fn unless_dead<R>(
-        &self,
-        to: Destination,
-        attempt: impl Future<Output = R>,
-    ) -> Result<R, CallFailure> {
-        tokio::select! {
-            // The probe must leave before the request, which could itself close the port.
-            biased;
-            true = self.transport.is_port_closed(to) => {
-                let reason = "connection refused: its process has exited".to_owned();
-                Err(CallFailure::Lost { node: to.node, sent: false, died: true, reason })
+    /// A connection to a dead peer looks open until it is used. Without the ping, two nodes that died unnoticed would use
+    /// up the call's runs.
+    async fn ping(&self, to: Destination) -> Result<(), CallFailure> {
+        match self.transport.call(to, Outbound::new(method::PING, Empty {})).await {
+            Ok(_) | Err(CallFailure::Fault { .. } | CallFailure::Invalid { .. }) => Ok(()),
+            Err(CallFailure::Lost { node, died, reason, .. }) => {
+                Err(CallFailure::Lost { node, sent: false, died, reason })
             }
-            output = attempt => Ok(output),
+            Err(unreachable @ CallFailure::Unreachable { .. }) => Err(unreachable),
         }
+    }
+
+    /// Takes a retry from the budget if a reroute would exceed the limit on attempts. Returns whether it may begin.
+    fn try_reroute(&self, history: &History) -> bool {
+        let is_allowed = !history.is_beyond_limit() || self.budget.withdraw_retry(Instant::now().into_std());
+        if !is_allowed {
+            self.budget.counters().refused.increment();
+        }
+        is_allowed
     }
 
     /// Returns the sizes of a request and of its expected response, or `None` if both are small.

@@ -25,12 +25,6 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the longest time that a live but idle peer may go without sending a packet.
     fn quiet_max(&self) -> Duration;
 
-    /// Returns whether a peer's process had exited when the future was first polled. `false` if that is unknown.
-    fn is_port_closed(&self, to: Destination) -> impl Future<Output = bool> + Send {
-        let _ = to;
-        std::future::ready(false)
-    }
-
     /// Returns the link to a peer, if the transport has links. Runs for every call, and must be cheap.
     fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         let _ = node;
@@ -67,10 +61,6 @@ impl Transport for Mesh {
 
     fn quiet_max(&self) -> Duration {
         Self::quiet_max(self)
-    }
-
-    fn is_port_closed(&self, to: Destination) -> impl Future<Output = bool> + Send {
-        Self::is_port_closed(self, to)
     }
 
     fn link(&self, node: NodeId) -> Option<Arc<Link>> {

@@ -78,6 +78,8 @@ pub mod subject {
     pub const REQUESTS: &str = "requests";
     /// The last requests for a model have all timed out.
     pub const TIMEOUTS: &str = "timeouts";
+    /// A model fails or hangs on one node.
+    pub const EJECTED: &str = "ejected";
     /// Nodes serve different versions or contents of a model.
     pub const VERSIONS: &str = "versions";
     /// Nodes run one version with different execution providers or precisions.

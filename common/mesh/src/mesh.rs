@@ -520,17 +520,6 @@ impl Mesh {
         small.into_iter().chain(large).reduce(Signs::merge).or_else(inbound)
     }
 
-    /// Returns whether a connected peer's host reports its port as closed, which means that its process has exited.
-    ///
-    /// The probe is sent when the future is first polled. That of a live peer takes 20 ms. Cancel-safe.
-    pub async fn is_port_closed(&self, to: Destination) -> bool {
-        let large = || self.0.large.get()?.0.table.find_for(to);
-        match self.0.table.find_for(to).or_else(large) {
-            Some(peer) => peer.refuses_probe().await,
-            None => false,
-        }
-    }
-
     /// Returns the keep-alive interval. A live peer is silent for at most this long, plus one RTT.
     #[must_use]
     pub fn quiet_max(&self) -> Duration {

@@ -239,13 +239,6 @@ impl Peer {
         self.port_closed.load(Ordering::Acquire)
     }
 
-    /// Probes the peer's port, unless a refusal would not prove that its process has exited.
-    pub(crate) async fn refuses_probe(&self) -> bool {
-        self.trusts_probes.load(Ordering::Relaxed)
-            && self.listens()
-            && port_probe::is_port_closed(self.remote).await
-    }
-
     pub(crate) fn has_calls(&self) -> bool {
         self.calls_in_flight.load(Ordering::Acquire) > 0
     }

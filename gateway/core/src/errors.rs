@@ -89,7 +89,8 @@ pub(crate) fn call_fault(error: &CallError, models: impl Fn() -> Arc<[ModelInfo]
     {
         fault.message = format!("{}: {}", fault.message, explain(why));
     }
-    if matches!(error, CallError::AllBusy { .. }) {
+    // A node that lacks memory names that setting itself.
+    if matches!(error, CallError::AllBusy { reason, .. } if !reason.contains("node.run_memory_max")) {
         fault.message.push_str(NODE_CAPACITY);
     }
     if fault.code == FaultCode::ModelNotFound && !fault.message.starts_with(UNKNOWN_MODEL) {

@@ -32,7 +32,12 @@ pub(crate) fn written(call: &TextCall) -> Result<TextStream, CallError> {
     let prompt = String::from_utf8(call.prompt.to_vec()).unwrap();
     let model = call.params.model.clone();
     if prompt.contains("busy") {
-        return Err(CallError::AllBusy { model, nodes: 2, retry_after: Duration::from_millis(1_200) });
+        return Err(CallError::AllBusy {
+            model,
+            nodes: 2,
+            retry_after: Duration::from_millis(1_200),
+            reason: String::new(),
+        });
     }
     let count = call.params.max_tokens.unwrap_or(3);
     // A conversation continues on the node that already has it.

@@ -182,7 +182,7 @@ impl Line {
             ("slow", _) => self.hold().await,
             ("busy", _) => {
                 let retry_after = Duration::from_millis(1_200);
-                return Err(CallError::AllBusy { model, nodes: 2, retry_after });
+                return Err(CallError::AllBusy { model, nodes: 2, retry_after, reason: String::new() });
             }
             ("lost", _) => {
                 return Err(CallError::Lost { node: WELD, attempts: 3, reason: "reset".to_owned() });

@@ -425,7 +425,7 @@ See docs/operations/rate-limits.md#count-across-gateways."
     "Allow shared memory. Local clients can then reach everything in `/dev/shm` that this process can
 open. See docs/reference/http-api.md#shared-memory."
     gateway.attempts_max: live "a whole number from 1 to 16", if |attempts| attempts.get() <= 16;
-    "Attempts per request. 1 disables failover."
+    "Attempts per request that run or meet a busy node. 1 disables failover."
     gateway.balancing: live "\"least_load\", \"round_robin\", \"weighted_round_robin\", \"power_of_two\" or \"rendezvous\"";
     "The load balancing policy. \"least_connections\" is another name of the default. See
 docs/operations/load-balancing.md#policies."

@@ -34,7 +34,9 @@ pub(super) fn choose<'a>(
         .max_by_key(|entry| (standing(entry), score(key, entry.candidate.node)))?;
     Some((
         owner,
-        !all_excluded && owner.peer.is_on_probation() && !owner.peer.ejection_reason().still_responds(),
+        !all_excluded
+            && owner.peer.health.is_on_probation()
+            && !owner.peer.health.ejection_reason().still_responds(),
     ))
 }
 
@@ -50,7 +52,7 @@ pub(super) fn excluded<'a>(
 
 /// Returns whether sessions skip the peer. An outlier that still responds keeps them, as moving would lose their state.
 fn is_excluded(entry: &Entry, now: u64) -> bool {
-    entry.peer.is_excluded(now) && !entry.peer.ejection_reason().still_responds()
+    entry.peer.is_excluded(now) && !entry.peer.health.ejection_reason().still_responds()
 }
 
 fn serving<'a>(entries: &'a [Entry], wanted: Wanted<'_>) -> impl Iterator<Item = &'a Entry> {

@@ -10,7 +10,7 @@ use std::{
 use lineside_mesh::Destination;
 use lineside_wire::{NodeId, Standing, timing::PredictedTime};
 
-use super::{Balancer, CallShape, Choice, Entry, Lease, Peer, Policy};
+use super::{Balancer, CallShape, Entry, Lease, Peer, Policy};
 use crate::candidate::{Fit, Wanted};
 
 /// Counts a call's expected time on a peer and its link, until dropped.
@@ -56,13 +56,12 @@ impl Balancer {
         let entry = entries.iter().find(|entry| entry.candidate.node == node)?;
         let Entry { candidate, peer, .. } = entry;
         let serves = candidate.accepts_calls() && candidate.fit(wanted) == Fit::Ready;
-        let is_well =
-            candidate.standing != Standing::Suspect && !peer.is_excluded(now) && !peer.is_silent(now);
+        let is_well = candidate.standing != Standing::Suspect
+            && !entry.is_excluded(wanted, now)
+            && !peer.is_silent(now);
         let is_kept = (has_payload || takes_turns) && serves && is_well && !peer.counts_as_full(now);
-        let on_probation = peer.is_on_probation();
-        (is_kept && peer.try_acquire(on_probation, now)).then(|| {
-            let (context, model) = self.pick_context(&entries, wanted, call, now);
-            self.grant(&Choice::of(entry, on_probation, &context), &context, model)
-        })
+        let on_probation = peer.health.is_on_probation();
+        (is_kept && peer.try_acquire(on_probation, now))
+            .then(|| self.grant_given(&entries, entry, on_probation, (wanted, call), now))
     }
 }

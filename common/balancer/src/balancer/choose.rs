@@ -6,7 +6,7 @@
 //! the node in this process while it can run the call at once, and otherwise to the peer with the fewest calls for its
 //! capacity. So among equal nodes this is plain least connections.
 //!
-//! Under any policy, a link that would reject the call comes last.
+//! Under any policy, a link or a node that would reject the call for its size comes last.
 //!
 //! # Versions
 //!
@@ -29,6 +29,8 @@ use smallvec::SmallVec;
 
 use super::{
     EjectionReason, Entry, Policy, affinity,
+    health::Health,
+    models::ModelLatency,
     probes::{self, ProbeRule, TIME_LEFT_FACTOR},
     replica::Replica,
     score::{CallShape, Score},
@@ -64,6 +66,7 @@ pub(super) const VIRTUAL_TIME_MAX: u64 = 1 << 62;
 pub(super) struct PickContext<'a> {
     pub(super) algorithm: Algorithm,
     pub(super) wanted: Wanted<'a>,
+    pub(super) model: Option<&'a Arc<ModelLatency>>,
     pub(super) call: CallShape<'a>,
     /// The call's run time on a replica whose slowness is 1, in microseconds.
     pub(super) cost_us: f32,
@@ -106,8 +109,8 @@ impl Algorithm {
 /// A peer's sort key. The smallest wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Whether the peer's link would reject the call.
-    is_late: bool,
+    /// Whether the peer's link, or its lack of memory, would reject the call.
+    would_reject: bool,
     /// Whether the peer is picked only if no other is left, for example because it is full, silent or suspect.
     last_resort: bool,
     /// The algorithm's own order.
@@ -166,7 +169,7 @@ impl<'a> Choice<'a> {
     pub(super) fn only(entries: &'a [Entry], context: &PickContext<'_>) -> Option<Self> {
         let [entry] = entries else { return None };
         let found = entry.candidate.find(context.wanted);
-        let is_in_service = entry.candidate.accepts_calls() && !entry.peer.is_on_probation();
+        let is_in_service = entry.candidate.accepts_calls() && !entry.peer.health.is_on_probation();
         (is_in_service && found.0 == Fit::Ready).then(|| Self::given(entry, found, false, context))
     }
 
@@ -253,23 +256,27 @@ pub(super) fn choose<'a>(
         && let Some(ejected) = &scan.best_ejected
         && best.is_none_or(|best| ejected.rank < best.rank)
     {
-        return Some(choice(ejected, !ejected.entry.peer.ejection_reason().still_responds(), true));
+        return Some(choice(ejected, !ejected.health(context.now).ejection_reason().still_responds(), true));
     }
     let Some(best) = best else {
-        // If all peers are excluded, use the one that returns first.
-        let first = scan.first_to_return.filter(|_| scan.excluded == scan.capable)?;
+        // If all peers are excluded, or all that may have the memory, use the one that returns first.
+        let first =
+            scan.first_to_return.filter(|_| scan.excluded == scan.capable || context.call.was_too_large)?;
         return Some(choice(&first, false, true));
     };
     let healthy = || eligible.iter().filter(|peer| !peer.rank.last_resort);
     if context.probe_rule.is_ordinary
-        && let Some(returning) = healthy().find(|peer| peer.entry.peer.is_on_probation())
+        && let Some(returning) = healthy().find(|peer| peer.health(context.now).is_on_probation())
     {
-        return Some(choice(returning, true, false));
+        return Some(choice(returning, returning.entry.peer.health.is_on_probation(), false));
     }
     let passed_over = healthy().filter(|peer| !std::ptr::eq(peer.entry, best.entry));
     let probed = probes::renew_expired(passed_over, best, context);
     let peer = probed.unwrap_or(best);
-    Some(Choice { is_probe: probed.is_some(), ..choice(peer, peer.entry.peer.is_on_probation(), false) })
+    Some(Choice {
+        is_probe: probed.is_some(),
+        ..choice(peer, peer.entry.peer.health.is_on_probation(), false)
+    })
 }
 
 /// Scores the peers that can serve the call, and sorts them into `scan`.
@@ -285,11 +292,13 @@ fn scan_peers<'a>(
         if !matches!(found.0, Fit::Ready | Fit::OnDemand) {
             continue;
         }
-        let (is_ejected, is_excluded) = (entry.peer.is_ejected(now), entry.peer.is_excluded(now));
+        let (peer, queued_calls) = Scored::of(entry, index, found, context);
+        let is_excluded =
+            entry.peer.is_excluded(now) || peer.replica.is_some_and(|replica| replica.is_excluded(now));
+        let is_ejected = peer.health(now).is_ejected(now);
         scan.capable += 1;
         scan.ejected += usize::from(is_ejected);
         scan.excluded += usize::from(is_excluded);
-        let (peer, queued_calls) = Scored::of(entry, index, found, context);
         let is_skipped = skip(entry, queued_calls);
         // An attempt that has failed there, or is still running, is no reason to use a predecessor.
         if !(is_excluded || (is_skipped && context.call.is_rerouted)) {
@@ -307,12 +316,12 @@ fn scan_peers<'a>(
             scan.eligible.push(peer);
             continue;
         }
-        let returns = |peer: &Scored<'_>| (peer.entry.peer.ejected_until(), peer.rank);
+        let returns = |peer: &Scored<'_>| (peer.health(now).ejected_until(), peer.rank);
         if scan.first_to_return.is_none_or(|first| returns(&peer) < returns(&first)) {
             scan.first_to_return = Some(peer);
         }
         if is_ejected
-            && is_usable_in_panic(entry, now)
+            && is_usable_in_panic(&peer, now)
             && scan.best_ejected.is_none_or(|best| peer.rank < best.rank)
         {
             scan.best_ejected = Some(peer);
@@ -322,12 +331,12 @@ fn scan_peers<'a>(
 
 /// Returns whether an ejected peer may get a call in panic mode. A peer that still responds always may. An unresponsive
 /// one gets a single probe at intervals.
-fn is_usable_in_panic(entry: &Entry, now: u64) -> bool {
-    let peer = &entry.peer;
-    match peer.ejection_reason() {
+fn is_usable_in_panic(peer: &Scored<'_>, now: u64) -> bool {
+    let health = peer.health(now);
+    match health.ejection_reason() {
         EjectionReason::Errors | EjectionReason::SuccessRate | EjectionReason::Latency => true,
         EjectionReason::Broken | EjectionReason::Leaving => {
-            peer.is_idle() && peer.ejected_at() + PANIC_PROBE_INTERVAL_US <= now
+            peer.entry.peer.is_idle() && health.ejected_at() + PANIC_PROBE_INTERVAL_US <= now
         }
     }
 }
@@ -413,11 +422,20 @@ impl<'a> Scored<'a> {
             || candidate.standing == Standing::Suspect
             || (candidate.load.is_none() && !peer.has_responded())
             || peer.counts_as_full_without(forecast.queued_calls, now)
-            || peer.is_silent(now));
+            || peer.is_silent(now)
+            || replica.zip(context.model).is_some_and(|(it, model)| it.is_silent(&model.latencies, now)));
+        let is_too_small =
+            replica.is_some_and(|it| it.memory.is_too_small(call.size, call.was_too_large, now));
         // Only the score can weigh a load against a queue.
         let last_resort = !has_room || (must_load && !matches!(algorithm, Algorithm::LeastLoad));
         let pass = peer.pass().max(context.virtual_time);
-        let rank = Rank { is_late, last_resort, key, pass, last_leased: peer.last_leased() };
+        let rank = Rank {
+            would_reject: is_late || is_too_small,
+            last_resort: last_resort || is_too_small,
+            key,
+            pass,
+            last_leased: peer.last_leased(),
+        };
         // The half call is fair to small and large peers alike: 0 would favour small peers, and 1 large ones.
         let utilisation =
             if is_idle_local && calls < slots as f32 * scale { 0.0 } else { (calls + 0.5) / capacity };
@@ -428,6 +446,12 @@ impl<'a> Scored<'a> {
         )
     }
 
+    /// Returns the health that decides about the call: the model's on this node if only that is in doubt.
+    fn health(&self, now: u64) -> &Health {
+        let own = self.replica.map(|replica| &replica.health).filter(|health| health.is_on_probation());
+        own.filter(|_| !self.entry.peer.is_excluded(now)).unwrap_or(&self.entry.peer.health)
+    }
+
     /// Returns whether the peer's queue leaves the call enough of its time.
     fn is_in_time(&self, context: &PickContext<'_>) -> bool {
         let is_free = self.must_load || self.score.wait_us == 0.0;
@@ -436,7 +460,7 @@ impl<'a> Scored<'a> {
 
     /// Returns what ranks peers before their scores do.
     const fn tier(&self) -> (bool, bool) {
-        (self.rank.is_late, self.rank.last_resort)
+        (self.rank.would_reject, self.rank.last_resort)
     }
 
     pub(super) fn time(&self) -> Duration {

@@ -2,14 +2,15 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use lineside_wire::ModelInfo;
+use lineside_wire::{ModelInfo, ModelName, ModelVersion};
 
 use super::{
     Peer,
     choose::SLOTS_MAX,
+    health::Health,
     replica::{Replica, load_time_us},
 };
-use crate::candidate::Candidate;
+use crate::candidate::{Candidate, Serves, Wanted};
 
 /// A peer's description, which each update replaces, and its state, which outlives updates.
 #[derive(Clone, Debug)]
@@ -22,17 +23,33 @@ pub(super) struct Entry {
 
 impl Entry {
     /// Creates an entry that keeps the replicas of `previous`, as far as the peer still has their versions.
-    pub(super) fn new(candidate: Candidate, peer: Arc<Peer>, previous: Option<&Self>) -> Self {
-        let replicas = candidate.models().iter().enumerate().map(|(index, served)| {
-            let kept = previous.and_then(|previous| {
-                let known = previous.candidate.models().iter().zip(&previous.replicas);
-                // The list rarely changes, so the same position comes first.
-                let mut known = known.clone().skip(index).chain(known.take(index));
-                known.find(|(known, _)| known.name == served.name && known.version == served.version)
-            });
-            kept.map_or_else(Arc::default, |(_, replica)| Arc::clone(replica))
+    pub(super) fn new(mut candidate: Candidate, peer: Arc<Peer>, previous: Option<&Self>) -> Self {
+        if let Serves::Models(models) = &mut candidate.serves {
+            models.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+        let replicas = candidate.models().iter().map(|served| {
+            let kept = previous.and_then(|previous| previous.replica(&served.name, served.version));
+            kept.cloned().unwrap_or_default()
         });
         Self { replicas: replicas.collect(), candidate, peer }
+    }
+
+    fn replica(&self, name: &ModelName, version: ModelVersion) -> Option<&Arc<Replica>> {
+        let mut positions = self.candidate.versions_of(name);
+        positions.find(|at| self.candidate.models()[*at].version == version).map(|at| &self.replicas[at])
+    }
+
+    /// Returns whether the peer, or the wanted model on it, is out of rotation.
+    pub(super) fn is_excluded(&self, wanted: Wanted<'_>, now: u64) -> bool {
+        let position = self.candidate.find(wanted).1;
+        self.peer.is_excluded(now) || position.is_some_and(|at| self.replicas[at].is_excluded(now))
+    }
+
+    /// Returns the health to show for the peer: its own, unless all its models are ejected.
+    pub(super) fn overall_health(&self) -> &Health {
+        let models = self.replicas.iter().map(|replica| &replica.health);
+        let is_theirs = !self.peer.health.is_on_probation() && models.clone().all(Health::is_on_probation);
+        models.filter(|_| is_theirs).min_by_key(|health| health.ejected_until()).unwrap_or(&self.peer.health)
     }
 
     /// Returns a replica's sessions, or the node's slots if those are unknown.
@@ -45,8 +62,8 @@ impl Entry {
 
     /// Takes the sessions and the file sizes from the list that the candidate's models were made of.
     pub(super) fn describe(&self, models: &[ModelInfo]) {
-        for ((served, replica), model) in self.candidate.models().iter().zip(&self.replicas).zip(models) {
-            if served.name == model.name && served.version == model.version {
+        for model in models {
+            if let Some(replica) = self.replica(&model.name, model.version) {
                 replica.sessions.store(model.slots, Relaxed);
                 // A measured load time replaces the guess.
                 if replica.load_us.get() == load_time_us(0) {

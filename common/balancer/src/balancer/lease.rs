@@ -98,8 +98,12 @@ pub enum Outcome {
     },
     /// A response that proves nothing about the peer's models. It counts as neither success nor failure.
     Heard,
-    /// An error response to a call that then succeeded on another peer. Consecutive errors eject the peer, as does a
-    /// low success rate.
+    /// The peer has reported that the deadline passed. It lives, but an overdue call counts against its model.
+    Expired,
+    /// The node has too little memory for the call. It comes last for others of that size.
+    TooSmall,
+    /// An error response to a call that then succeeded on another peer. Consecutive errors eject the model on this peer,
+    /// and a low success rate the peer.
     Erred,
     /// The attempt was cancelled because a concurrent one finished first. It counts as a failure only if it was
     /// overdue.

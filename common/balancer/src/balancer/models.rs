@@ -16,9 +16,12 @@ use lineside_wire::ModelName;
 use super::sizes::{SizeClass, Sizes};
 use crate::latency::Latencies;
 
-/// The most models that are tracked, at 1.3 KB each: more than the nodes of a production line have. Calls of
-/// further models are not hedged, and are balanced by least connections alone.
+/// The most models in use that are tracked, at 1.3 KB each. Calls of further models are not hedged, and are balanced by
+/// least connections alone.
 const MODELS_MAX: usize = 256;
+
+/// A full table drops the models that have had no call for this many microseconds.
+const IN_USE_FOR_US: u64 = 10_000_000;
 
 /// A latency within this many microseconds of the baseline counts as the baseline. Otherwise a late wakeup or a
 /// retransmission would be a large multiple of a fast model's latency.
@@ -42,7 +45,9 @@ pub(super) struct Models {
 /// The recent latency of one model.
 #[derive(Debug, Default)]
 pub(super) struct ModelLatency {
-    latencies: Latencies,
+    pub(super) latencies: Latencies,
+    /// When the model was last called.
+    pub(super) used_at: AtomicU64,
     /// The p25 at the last sweep in microseconds, or 0 before it. The median would not do: if one of two peers is slow,
     /// it could be that peer's own latency.
     baseline_us: AtomicU64,
@@ -111,8 +116,8 @@ impl Models {
         model.map_or(0, |model| model.sizes.response_bytes(SizeClass::of(request_bytes)))
     }
 
-    /// Recomputes the baselines. If the map is full, evicts the models that are no longer served.
-    pub(super) fn sweep(&self, is_served: impl Fn(&ModelName) -> bool) {
+    /// Recomputes the baselines. If the map is full, evicts the models that are not in use.
+    pub(super) fn sweep(&self, now: u64) {
         let snapshot = self.by_name.load();
         for latency in snapshot.values() {
             let baseline_us = latency.percentile(25).map_or(0, super::micros);
@@ -122,7 +127,7 @@ impl Models {
             && let Ok(_guard) = self.updating.try_lock()
         {
             let mut updated = BTreeMap::clone(&self.by_name.load());
-            updated.retain(|model, _| is_served(model));
+            updated.retain(|_, model| now < model.used_at.load(Relaxed) + IN_USE_FOR_US);
             self.by_name.store(Arc::new(updated));
         }
     }
@@ -142,18 +147,19 @@ mod tests {
         for _ in 0..10 {
             latency.add(Duration::from_micros(100), 0);
         }
-        models.sweep(|_| true);
+        models.sweep(1);
         assert_eq!(latency.add(Duration::from_millis(9), 0), Some(BASELINE));
         assert!(500 * BASELINE < latency.add(Duration::from_millis(100), 0).unwrap());
     }
 
     #[test]
-    fn a_flood_of_models_finds_its_end_and_makes_place_when_they_are_gone() {
+    fn a_flood_of_models_finds_its_end_and_makes_place_when_they_are_unused() {
         let models = Models::default();
         let name = |i: usize| format!("m{i}").parse::<ModelName>().unwrap();
         let kept = (0..2 * MODELS_MAX).filter(|i| models.get_or_insert(&name(*i)).is_some()).count();
         assert_eq!(kept, MODELS_MAX);
-        models.sweep(|model| *model == name(3));
+        models.get(&name(3)).unwrap().used_at.store(1, Relaxed);
+        models.sweep(IN_USE_FOR_US);
         assert!(models.get(&name(3)).is_some() && models.get(&name(4)).is_none());
         assert!(models.get_or_insert(&name(2 * MODELS_MAX)).is_some());
     }

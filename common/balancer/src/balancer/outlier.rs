@@ -16,10 +16,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use lineside_wire::ModelName;
-
 use super::{Balancer, EjectionReason, Entry, models::BASELINE};
-use crate::{Served, Serves};
 
 /// The interval between sweeps, in microseconds: several fit in the time that an operator takes to notice an outage.
 const SWEEP_INTERVAL_US: u64 = 1_000_000;
@@ -53,9 +50,9 @@ impl Balancer {
             return;
         }
         let entries = self.entries.load();
-        self.models.sweep(|model| entries.iter().any(|entry| serves(entry, model)));
+        self.models.sweep(now);
         let active: Vec<_> = entries.iter().filter(|entry| entry.candidate.accepts_calls()).collect();
-        let on_probation = active.iter().filter(|entry| entry.peer.is_on_probation()).count();
+        let on_probation = active.iter().filter(|entry| entry.peer.health.is_on_probation()).count();
         // Peers on probation count as ejected, so that at least half of the peers stay in service.
         let mut ejections_left = (active.len() / 2).saturating_sub(on_probation);
         let outliers =
@@ -64,7 +61,7 @@ impl Balancer {
             if ejections_left == 0 {
                 return;
             }
-            if !entry.peer.is_on_probation() {
+            if !entry.peer.health.is_on_probation() {
                 ejections_left -= 1;
                 self.eject(&entry.peer, reason, now, now);
             }
@@ -118,13 +115,6 @@ fn median_of_others(sorted: &[u64], own: u64) -> Option<(u64, usize)> {
     let middle = others / 2;
     let middle = if middle < at { middle } else { middle + 1 };
     sorted.get(middle).map(|median| (*median, others))
-}
-
-fn serves(entry: &Entry, model: &ModelName) -> bool {
-    match &entry.candidate.serves {
-        Serves::Anything => true,
-        Serves::Models(models) => models.iter().any(|Served { name, .. }| name == model),
-    }
 }
 
 #[cfg(test)]

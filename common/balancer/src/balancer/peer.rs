@@ -4,8 +4,8 @@
 
 use std::{
     sync::atomic::{
-        AtomicBool, AtomicU8, AtomicU32, AtomicU64,
-        Ordering::{AcqRel, Acquire, Relaxed, Release},
+        AtomicU32, AtomicU64,
+        Ordering::{AcqRel, Acquire, Relaxed},
     },
     time::Duration,
 };
@@ -15,6 +15,7 @@ use lineside_wire::LoadReport;
 use super::{
     EjectionReason, PeerStatistics,
     expiry::Expiry,
+    health::Health,
     window::{CallCounts, Window},
 };
 use crate::latency::Latencies;
@@ -32,12 +33,11 @@ const OVERDUE_AFTER_DEFAULT_US: u64 = 1_000_000;
 /// How long the load report of a response takes precedence over gossip.
 const RESPONSE_FRESH_FOR_US: u64 = 2_000_000;
 
+/// The usual age of a load report in the member list.
+const GOSSIP_AGE_US: u64 = 500_000;
+
 /// The percentage at which slow start begins: enough to warm up, too little to hurt.
 const SLOW_START_FROM: u64 = 10;
-
-/// The ejection backoff resets once a peer has worked for this multiple of its last ejection time. A peer that keeps
-/// failing sooner is ejected for longer each time.
-const BACKOFF_RESET_FACTOR: u64 = 4;
 
 /// Reported run times are clamped to this. Longer ones would change no decision, and could overflow.
 const CALL_US_MAX: u32 = 60_000_000;
@@ -75,19 +75,7 @@ pub(super) struct Peer {
     busy_at: AtomicU64,
     /// When an attempt last found the peer stalled.
     stalled_at: AtomicU64,
-    consecutive_failures: AtomicU32,
-    /// Set from an ejection until a later call succeeds.
-    on_probation: AtomicBool,
-    consecutive_ejections: AtomicU32,
-    /// When the last ejection began, or was ended early. Calls leased until then no longer affect the peer's health.
-    ejected_at: AtomicU64,
-    ejected_until: AtomicU64,
-    /// The duration of the last ejection.
-    ejection_time: AtomicU64,
-    /// When the last probation ended.
-    returned_at: AtomicU64,
-    /// The reason for the last ejection, as an index into [`EjectionReason::ALL`].
-    reason: AtomicU8,
+    pub(super) health: Health,
     /// The number of ejections for each reason.
     ejections: [AtomicU64; EjectionReason::ALL.len()],
     slow_start_since: AtomicU64,
@@ -143,19 +131,7 @@ impl Peer {
             return false;
         }
         let since = self.in_flight_since.load(Relaxed).max(self.heard_at.load(Relaxed));
-        let silent_for = now.saturating_sub(since);
-        // The calls in flight may be of a slower model than those that the peer has mostly run.
-        silent_for >= SILENT_AFTER_US
-            && self.overdue_after(None) <= silent_for
-            && OVERDUE_FACTOR * self.predicted_us.load(Relaxed) / in_flight <= silent_for
-    }
-
-    /// Returns the wait after which a missing response counts against the peer.
-    fn overdue_after(&self, model_p99: Option<Duration>) -> u64 {
-        model_p99
-            .map(super::micros)
-            .or_else(|| self.latencies.p99_us())
-            .map_or(OVERDUE_AFTER_DEFAULT_US, |p99| p99.saturating_mul(OVERDUE_FACTOR).max(SILENT_AFTER_US))
+        is_silence(now.saturating_sub(since), self.predicted_us.load(Relaxed) / in_flight, &self.latencies)
     }
 
     pub(super) fn heard_at(&self) -> u64 {
@@ -199,9 +175,16 @@ impl Peer {
     }
 
     /// Estimates the number of other callers' calls at the peer.
+    ///
+    /// One call fades with the age of its report: it may be chance, and all gateways would avoid the same idle node.
     pub(super) fn others(&self, now: u64) -> f32 {
-        let others = if self.is_response_fresh(now) { &self.others_reported } else { &self.others_gossiped };
-        others.load(Relaxed) as f32
+        let (others, age_us) = if self.is_response_fresh(now) {
+            (&self.others_reported, now.saturating_sub(self.responded_at.load(Relaxed)))
+        } else {
+            (&self.others_gossiped, GOSSIP_AGE_US)
+        };
+        let faded = (age_us as f32 / self.call_us().max(1) as f32).min(1.0);
+        (others.load(Relaxed) as f32 - faded).max(0.0)
     }
 
     /// Subtracts this balancer's calls from a reported load.
@@ -245,14 +228,8 @@ impl Peer {
             None => self.responded_at.store(now, Relaxed),
         }
         self.full_until.store(0, Relaxed);
-        if self.consecutive_failures.load(Relaxed) != 0 {
-            self.consecutive_failures.store(0, Relaxed);
-        }
-        if self.is_on_probation() && self.is_current(leased_at) {
-            self.returned_at.store(now, Relaxed);
+        if self.health.on_success(leased_at, now) {
             self.slow_start_since.store(now, Relaxed);
-            self.ejected_until.store(0, Release);
-            self.on_probation.store(false, Release);
             // The failures that caused this ejection must not cause another.
             self.window.clear();
         }
@@ -292,46 +269,25 @@ impl Peer {
 
     /// Records that a caller stopped waiting. A peer that has stopped responding counts as full until `full_until`.
     ///
-    /// Returns the number of consecutive failures if the peer seems to hang, and `None` if it is only slow or the
-    /// deadline was short.
-    pub(super) fn on_timeout(
-        &self,
-        model_p99: Option<Duration>,
-        leased_at: u64,
-        now: u64,
-        full_until: u64,
-    ) -> Option<u32> {
+    /// Returns whether the peer seems to hang, rather than being slow or the deadline short.
+    pub(super) fn on_timeout(&self, is_overdue: bool, leased_at: u64, now: u64, full_until: u64) -> bool {
         self.calls_ended.fetch_add(1, Relaxed);
         let heard_at = self.heard_at.load(Relaxed);
         // A peer that has stopped responding would otherwise look idle once its calls time out.
         if leased_at.max(heard_at) + SILENT_AFTER_US <= now {
             self.full_until.fetch_max(full_until, Relaxed);
         }
-        if !self.is_overdue(model_p99, leased_at, now) {
-            return None;
+        if is_overdue {
+            self.lower_success_rate(leased_at, now);
         }
-        self.lower_success_rate(leased_at, now);
         // A peer that responded to other calls meanwhile is only slow. Otherwise it may hang.
-        (heard_at <= leased_at).then(|| self.add_consecutive_failure(leased_at))
+        is_overdue && heard_at <= leased_at
     }
 
     /// Returns whether a call has taken much longer than normal.
     pub(super) fn is_overdue(&self, model_p99: Option<Duration>, leased_at: u64, now: u64) -> bool {
-        self.overdue_after(model_p99) <= now.saturating_sub(leased_at)
-    }
-
-    /// Increments and returns the consecutive failures. Returns 0 for a call that is not [current](Self::is_current).
-    fn add_consecutive_failure(&self, leased_at: u64) -> u32 {
-        if self.is_current(leased_at) {
-            self.consecutive_failures.fetch_add(1, AcqRel).saturating_add(1)
-        } else {
-            0
-        }
-    }
-
-    /// Returns whether a call was leased after the peer's last ejection or restart, and so reflects its current health.
-    fn is_current(&self, leased_at: u64) -> bool {
-        self.ejected_at.load(Acquire) < leased_at
+        overdue_after(model_p99.map(super::micros).or_else(|| self.latencies.p99_us()))
+            <= now.saturating_sub(leased_at)
     }
 
     /// Counts a call that ended without a response, for the statistics only.
@@ -354,58 +310,33 @@ impl Peer {
 
     /// Counts a failure against the success rate, if the call is current.
     fn lower_success_rate(&self, leased_at: u64, now: u64) {
-        if self.is_current(leased_at) {
+        if self.health.is_current(leased_at) {
             self.window.add(false, now);
         }
     }
 
-    /// Records an error response that is the peer's fault. Returns the number of consecutive failures.
-    pub(super) fn on_error(&self, leased_at: u64, now: u64) -> u32 {
+    /// Records an error response that is the peer's fault.
+    pub(super) fn on_error(&self, leased_at: u64, now: u64) {
         self.on_response(now);
         self.count_failure();
         self.lower_success_rate(leased_at, now);
-        self.add_consecutive_failure(leased_at)
     }
 
-    /// Begins an ejection and returns the number of consecutive ejections. Returns `None` if the call was leased before
-    /// the last ejection began.
-    pub(super) fn begin_ejection(&self, reason: EjectionReason, leased_at: u64, now: u64) -> Option<u32> {
-        let ejected_at = self.ejected_at.load(Acquire);
-        if leased_at <= ejected_at {
-            return None;
-        }
-        self.ejected_at.compare_exchange(ejected_at, now, AcqRel, Relaxed).ok()?;
-        let returned_at = self.returned_at.load(Relaxed);
-        let worked_for = now.saturating_sub(returned_at);
-        // Reset the backoff if the peer has returned from its last ejection, and has worked for long enough since.
-        if ejected_at <= returned_at && BACKOFF_RESET_FACTOR * self.ejection_time.load(Relaxed) <= worked_for
-        {
-            self.consecutive_ejections.store(0, Relaxed);
-        }
-        self.reason.store(reason as u8, Relaxed);
+    /// Counts an ejection of the peer, or of one of its models.
+    pub(super) fn count_ejection(&self, reason: EjectionReason) {
         self.ejections[reason as usize].fetch_add(1, Relaxed);
-        self.consecutive_failures.store(0, Relaxed);
         self.slow_rounds.store(0, Relaxed);
-        self.on_probation.store(true, Release);
-        Some(self.consecutive_ejections.fetch_add(1, AcqRel).saturating_add(1))
-    }
-
-    pub(super) fn set_ejected_until(&self, until: u64, now: u64) {
-        self.ejection_time.store(until.saturating_sub(now), Relaxed);
-        self.ejected_until.store(until, Release);
     }
 
     /// Ends an ejection early. The probation stays, and calls that were leased before now no longer eject.
     pub(super) fn end_ejection(&self, now: u64) {
-        self.ejected_at.fetch_max(now.saturating_sub(1), AcqRel);
-        self.ejected_until.store(0, Release);
+        self.health.end_ejection(now);
         self.full_until.store(0, Relaxed);
     }
 
     /// Forgets the failures of the peer's previous process. A probation stays.
     pub(super) fn on_restart(&self) {
-        self.consecutive_ejections.store(0, Relaxed);
-        self.consecutive_failures.store(0, Relaxed);
+        self.health.on_restart();
         self.slow_rounds.store(0, Relaxed);
         self.round_ended_at.store(0, Relaxed);
         self.window.clear();
@@ -427,28 +358,7 @@ impl Peer {
 
     /// Returns whether the peer is out of rotation: ejected, or on probation with its probe in flight.
     pub(super) fn is_excluded(&self, now: u64) -> bool {
-        self.is_ejected(now) || (self.is_on_probation() && !self.is_idle())
-    }
-
-    pub(super) fn is_ejected(&self, now: u64) -> bool {
-        now < self.ejected_until()
-    }
-
-    pub(super) fn is_on_probation(&self) -> bool {
-        self.on_probation.load(Acquire)
-    }
-
-    pub(super) fn ejected_at(&self) -> u64 {
-        self.ejected_at.load(Acquire)
-    }
-
-    pub(super) fn ejected_until(&self) -> u64 {
-        self.ejected_until.load(Acquire)
-    }
-
-    /// Returns the reason for the last ejection.
-    pub(super) fn ejection_reason(&self) -> EjectionReason {
-        EjectionReason::ALL[usize::from(self.reason.load(Relaxed)) % EjectionReason::ALL.len()]
+        self.health.is_excluded(|| self.is_idle(), now)
     }
 
     /// Returns whether the peer was recently busy or silent, or is at its concurrency limit.
@@ -519,12 +429,12 @@ impl Peer {
         }
     }
 
-    /// Returns the peer's statistics. The caller fills in `share`, which depends on all peers.
+    /// Returns the peer's statistics, with the ejection of `health`. The caller fills in `share`.
     #[expect(deprecated, reason = "programs of earlier releases read the old names")]
-    pub(super) fn statistics(&self, slow_start: u64, now: u64) -> PeerStatistics {
-        let left = self.ejected_until().checked_sub(now).filter(|left| *left != 0);
+    pub(super) fn statistics(&self, health: &Health, slow_start: u64, now: u64) -> PeerStatistics {
+        let left = health.ejected_until().checked_sub(now).filter(|left| *left != 0);
         let ejected_for = left.map(Duration::from_micros);
-        let ejected = self.is_on_probation().then(|| self.ejection_reason());
+        let ejected = health.is_on_probation().then(|| health.ejection_reason());
         let slow_start = u8::try_from(self.slow_start(slow_start, now)).ok();
         let heard_at = Some(self.heard_at.load(Relaxed)).filter(|at| *at != 0);
         PeerStatistics {
@@ -542,4 +452,17 @@ impl Peer {
             rests: ejected,
         }
     }
+}
+
+/// Returns the wait after which a missing response counts as a failure.
+fn overdue_after(p99_us: Option<u64>) -> u64 {
+    p99_us.map_or(OVERDUE_AFTER_DEFAULT_US, |p99| p99.saturating_mul(OVERDUE_FACTOR).max(SILENT_AFTER_US))
+}
+
+/// Returns whether so long without a response is too long, for calls with this mean predicted time.
+pub(super) fn is_silence(waited_us: u64, predicted_us: u64, usual: &Latencies) -> bool {
+    // The calls in flight may be slower than most have been.
+    SILENT_AFTER_US <= waited_us
+        && OVERDUE_FACTOR * predicted_us <= waited_us
+        && overdue_after(usual.p99_us()) <= waited_us
 }

@@ -215,8 +215,10 @@ impl Balancer {
                 if params.action == ProbeAction::Load {
                     replica.load_us.set(super::micros(took) as f32);
                 }
-                if let Some(model) = self.models.get_or_insert(&params.model) {
-                    replica.record_warm_up(&model.sizes, super::micros(run).max(1) as f32);
+                // Every loaded model reports, but only those in use have an entry.
+                replica.pending_warm_up_us.store(super::micros(run).max(1), Relaxed);
+                if let Some(model) = self.models.get(&params.model) {
+                    replica.apply_warm_up(&model.sizes);
                 }
                 replica.expiry.postpone(self.timestamp(now));
             }

@@ -3,13 +3,18 @@
 //! A call's run time is the *cost* of its size, which all nodes share, times the replica's *slowness*. So what a node
 //! has shown with one size holds for the others, and a large request does not make it look slow.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI8, AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use super::{
     atomic_f32::AtomicF32,
     expiry::Expiry,
+    health::Health,
+    memory::MemoryLimit,
+    peer::is_silence,
     sizes::{SizeClass, Sizes},
+    spread::Spread,
 };
+use crate::latency::Latencies;
 
 /// Times that differ by less than this many microseconds are equal: waking a thread can take as long.
 pub(super) const NOISE_US: f32 = 1_000.0;
@@ -17,8 +22,14 @@ pub(super) const NOISE_US: f32 = 1_000.0;
 /// The weight of a sample in the moving averages.
 const SMOOTHING: f32 = 0.125;
 
-/// Two consecutive samples beyond this factor are a step change, which replaces the average.
+/// A sample that differs from the average by more than this factor is an [outlier](super::spread).
 const STEP: f32 = 1.5;
+
+/// A streak of outliers replaces the average if it has less than this chance. With steady times that takes two.
+const CHANCE_MAX: f32 = 0.001;
+
+/// The same for fast runs after a pause, of which one can be enough: interference only ever slows a run.
+const CHANCE_MAX_AFTER_PAUSE: f32 = 0.03;
 
 /// The jitter until requests have measured it. It keeps a disturbed measurement at load from idling a node.
 const JITTER_INITIAL: f32 = 0.5;
@@ -32,7 +43,7 @@ const DISTRUSTED_WARM_UPS: u8 = 15;
 /// How long runs are ignored while the measurement at load is awaited, in microseconds.
 const REPORT_WAIT_US: u64 = 1_000_000;
 
-/// The speed and the load of one version on one node.
+/// The speed, the load and the health of one version on one node.
 #[derive(Debug)]
 pub(super) struct Replica {
     /// The number of sessions, or 0 if unknown.
@@ -42,6 +53,9 @@ pub(super) struct Replica {
     pub(super) work_us: AtomicU64,
     /// When one of those calls last ended, or the first began.
     pub(super) progressed_at: AtomicU64,
+    pub(super) succeeded_at: AtomicU64,
+    pub(super) health: Health,
+    pub(super) memory: MemoryLimit,
     /// The factor by which batching multiplies the throughput.
     pub(super) batch_gain: AtomicF32,
     /// How long loading takes on demand, and what calls have lost since `regret_since` because it was not loaded.
@@ -59,10 +73,15 @@ pub(super) struct Replica {
     pub(super) has_run: AtomicBool,
     slowness: AtomicF32,
     last_sample: AtomicF32,
+    /// The consecutive slow outliers, or if negative the fast ones, and the least extreme of them.
+    streak: AtomicI8,
+    streak_sample: AtomicF32,
     /// The mean relative difference between consecutive samples.
     jitter: AtomicF32,
     /// The number of samples, up to 2.
     samples: AtomicU8,
+    /// A warm-up run that counts once its model is in use, or 0.
+    pub(super) pending_warm_up_us: AtomicU64,
     last_warm_up_us: AtomicF32,
     /// Whether a warm-up run has lowered the slowness, and no request has confirmed that yet.
     is_unconfirmed: AtomicBool,
@@ -76,6 +95,9 @@ impl Default for Replica {
             calls: AtomicU32::new(0),
             work_us: AtomicU64::new(0),
             progressed_at: AtomicU64::new(0),
+            succeeded_at: AtomicU64::new(0),
+            health: Health::default(),
+            memory: MemoryLimit::default(),
             batch_gain: AtomicF32::new(1.0),
             load_us: AtomicF32::new(load_time_us(0)),
             regret_us: AtomicF32::default(),
@@ -87,8 +109,11 @@ impl Default for Replica {
             has_run: AtomicBool::new(false),
             slowness: AtomicF32::new(1.0),
             last_sample: AtomicF32::new(1.0),
+            streak: AtomicI8::new(0),
+            streak_sample: AtomicF32::default(),
             jitter: AtomicF32::new(JITTER_INITIAL),
             samples: AtomicU8::new(0),
+            pending_warm_up_us: AtomicU64::new(0),
             last_warm_up_us: AtomicF32::default(),
             is_unconfirmed: AtomicBool::new(false),
             distrusted_warm_ups: AtomicU8::new(0),
@@ -107,6 +132,25 @@ impl Replica {
 
     pub(super) fn is_measured(&self) -> bool {
         self.samples.load(Relaxed) >= 2
+    }
+
+    /// Returns whether this is out of rotation, although its node may not be.
+    pub(super) fn is_excluded(&self, now: u64) -> bool {
+        self.health.is_excluded(|| self.calls.load(Relaxed) == 0, now)
+    }
+
+    /// Returns whether calls are waiting and a response is overdue.
+    pub(super) fn is_silent(&self, usual: &Latencies, now: u64) -> bool {
+        let predicted_us = self.work_us.load(Relaxed).checked_div(self.calls.load(Relaxed).into());
+        predicted_us
+            .is_some_and(|it| is_silence(now.saturating_sub(self.progressed_at.load(Relaxed)), it, usual))
+    }
+
+    pub(super) fn on_success(&self, size: SizeClass, leased_at: u64, now: u64) {
+        self.progressed_at.store(now, Relaxed);
+        self.succeeded_at.store(now, Relaxed);
+        self.health.on_success(leased_at, now);
+        self.memory.on_success(size);
     }
 
     /// Records the run time of a request that ran alone in its session.
@@ -129,13 +173,13 @@ impl Replica {
         {
             self.replace(sample);
         } else if !is_noise(run_us, sample, slowness) {
-            self.add_sample(sample, has_expired);
+            self.add_sample(sample, has_expired, &sizes.spread);
         }
     }
 
     /// Records that a request would have taken at least `factor` times its predicted time.
-    pub(super) fn record_overrun(&self, factor: f32) {
-        self.add_sample(self.slowness() * factor, false);
+    pub(super) fn record_overrun(&self, sizes: &Sizes, factor: f32) {
+        self.add_sample(self.slowness() * factor, false, &sizes.spread);
     }
 
     /// Records a run of `calls` calls in one batch, each of which would have taken `alone_us`.
@@ -144,8 +188,12 @@ impl Replica {
         self.expiry.renew(now);
     }
 
-    /// Records a warm-up run, or the measurement at load.
-    pub(super) fn record_warm_up(&self, sizes: &Sizes, run_us: f32) {
+    /// Records the pending warm-up run or measurement at load, if there is one.
+    pub(super) fn apply_warm_up(&self, sizes: &Sizes) {
+        let run_us = self.pending_warm_up_us.swap(0, Relaxed) as f32;
+        if run_us == 0.0 {
+            return;
+        }
         let slowness = self.slowness();
         let sample = sizes.record_run(SizeClass::WARM_UP, run_us, slowness);
         let previous_us = self.last_warm_up_us.get();
@@ -163,39 +211,61 @@ impl Replica {
         } else if distrusted > 0 && previous_us < run_us * STEP {
             self.distrusted_warm_ups.store(distrusted - 1, Relaxed);
         } else {
-            self.add_sample(sample, true);
+            // Its input is always the same.
+            self.add_sample(sample, true, &Spread::default());
             self.is_unconfirmed.store(sample * STEP < slowness, Relaxed);
         }
     }
 
-    fn add_sample(&self, sample: f32, has_expired: bool) {
+    fn add_sample(&self, sample: f32, has_expired: bool, spread: &Spread) {
         let (slowness, last) = (self.slowness(), self.last_sample.get());
         self.last_sample.set(sample);
         // While all runs are batches, a slowdown shows as a gain below 1. This sample measures it directly.
         self.batch_gain.set(self.batch_gain.get().max(1.0));
         let difference = (sample - last).abs() / sample.max(last);
         self.jitter.approach(difference.min(JITTER_INITIAL), SMOOTHING);
-        // Interference only ever slows a run, so one fast run after a pause is proof, while one slow run is not.
-        let confirmed =
-            if has_expired && sample < slowness { sample } else { median(slowness, last, sample) };
-        // Requests are slow where the warm-up run was not, as when they spend their time decoding images.
-        if slowness * STEP < confirmed && self.is_unconfirmed.swap(false, Relaxed) {
-            self.distrusted_warm_ups.store(DISTRUSTED_WARM_UPS, Relaxed);
-        }
-        if (slowness / STEP..=slowness * STEP).contains(&confirmed) {
+        let streak = self.extend_streak(sample, spread);
+        let chance_max = if has_expired && streak < 0 { CHANCE_MAX_AFTER_PAUSE } else { CHANCE_MAX };
+        if chance_max <= spread.chance(streak) {
             if sample < slowness * STEP {
                 self.is_unconfirmed.store(false, Relaxed);
             }
             return self.slowness.approach(sample.clamp(slowness / STEP, slowness * STEP), SMOOTHING);
         }
-        self.replace(confirmed);
+        // Requests are slow where the warm-up run was not, as when they spend their time decoding images.
+        if streak > 0 && self.is_unconfirmed.swap(false, Relaxed) {
+            self.distrusted_warm_ups.store(DISTRUSTED_WARM_UPS, Relaxed);
+        }
+        self.replace(self.streak_sample.get());
         self.expiry.reset_backoff();
+    }
+
+    /// Returns the streak of outliers that ends with this sample. One that the sample breaks was chance.
+    fn extend_streak(&self, sample: f32, spread: &Spread) -> i8 {
+        let (slowness, before) = (self.slowness(), self.streak.load(Relaxed));
+        let side = i8::from(slowness * STEP < sample) - i8::from(sample * STEP < slowness);
+        let is_continued = side != 0 && side == before.signum();
+        if !is_continued {
+            [(before != 0).then_some(before), (side == 0).then_some(0)]
+                .into_iter()
+                .flatten()
+                .for_each(|it| spread.record(it));
+        }
+        let (streak, least) = if is_continued {
+            (before.saturating_add(side), self.streak_sample.get())
+        } else {
+            (side, sample)
+        };
+        self.streak.store(streak, Relaxed);
+        self.streak_sample.set(if side > 0 { least.min(sample) } else { least.max(sample) });
+        streak
     }
 
     fn replace(&self, slowness: f32) {
         let slowness = slowness.clamp(1.0 / SLOWNESS_MAX, SLOWNESS_MAX);
         self.slowness.set(slowness);
         self.last_sample.set(slowness);
+        self.streak.store(0, Relaxed);
     }
 }
 
@@ -207,8 +277,4 @@ pub(super) fn load_time_us(file_bytes: u64) -> f32 {
 /// Returns whether both a run and its prediction are too short to compare.
 fn is_noise(run_us: f32, sample: f32, slowness: f32) -> bool {
     run_us.max(run_us * slowness / sample) < NOISE_US
-}
-
-fn median(a: f32, b: f32, c: f32) -> f32 {
-    a.min(b).max(a.max(b).min(c))
 }

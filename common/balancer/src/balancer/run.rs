@@ -22,8 +22,8 @@ const OVERRUN_FACTOR: f32 = 2.0;
 #[derive(Debug)]
 pub(super) struct Run {
     /// `None` at a gateway, or for a call without a model.
-    replica: Option<Arc<Replica>>,
-    size: SizeClass,
+    pub(super) replica: Option<Arc<Replica>>,
+    pub(super) size: SizeClass,
     /// The predictions of the [`Score`](super::score::Score) that a measurement is compared with.
     alone_us: u32,
     stretch: f32,
@@ -89,7 +89,6 @@ impl Balancer {
             model.sizes.record_run(*size, run_us, 1.0);
             return;
         };
-        replica.progressed_at.store(now, Relaxed);
         if *must_load && NOISE_US < queue_us {
             replica.load_us.set(queue_us);
         }
@@ -117,15 +116,13 @@ impl Balancer {
 }
 
 impl Lease {
-    /// Learns from an error response, such as a timeout. Otherwise a node too slow for every deadline would stay fast.
-    pub(super) fn record_no_result(&self, now: u64) {
-        let Run { replica: Some(replica), size, must_load: false, .. } = &self.run else { return };
-        let is_predicted = *size != SizeClass::TOKEN
-            && self.latency.as_ref().is_some_and(|model| model.sizes.has_cost(*size));
+    /// Returns by which factor a call without a result has exceeded its predicted time, if that shows a slowdown.
+    pub(super) fn overrun(&self, now: u64) -> Option<f32> {
+        let Run { size, must_load, .. } = self.run;
+        let is_predicted =
+            !must_load && size != SizeClass::TOKEN && self.latency.as_ref()?.sizes.has_cost(size);
         let elapsed_us = now.saturating_sub(self.leased_at + micros(self.link_delay)) as f32;
         let factor = elapsed_us / (micros(self.time_at_peer()) as f32 + NOISE_US);
-        if is_predicted && OVERRUN_FACTOR < factor {
-            replica.record_overrun(factor);
-        }
+        (is_predicted && OVERRUN_FACTOR < factor).then_some(factor)
     }
 }

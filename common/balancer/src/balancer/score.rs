@@ -51,6 +51,8 @@ pub(crate) struct CallShape<'a> {
     pub(crate) is_booking: bool,
     /// Whether a node has rejected it for lack of its model, so that the member list may be out of date.
     pub(crate) is_rerouted: bool,
+    /// Whether a node has had too little memory for it.
+    pub(crate) was_too_large: bool,
 }
 
 /// The predicted time of one call on one peer.
@@ -124,10 +126,11 @@ impl Score {
         if capacity < ahead + 1.0 {
             let work_us = replica.work_us.load(Relaxed) as f32 + others_ahead * same_us;
             let interval_us = if ahead > 0.0 { work_us / ahead } else { alone_us } * stretch / capacity;
-            // The next call ends sooner by the time since the last one did.
+            // The next call ends sooner by the time since the last one did. Once it is late, it may take as long again.
             let elapsed_us =
                 if own > 0.0 { now.saturating_sub(replica.progressed_at.load(Relaxed)) } else { 0 };
-            wait_us = (ahead + 1.0 - capacity) * interval_us - (elapsed_us as f32).min(interval_us * 0.75);
+            let next_us = (interval_us - elapsed_us as f32).abs().max(interval_us / 4.0);
+            wait_us = (ahead - capacity) * interval_us + next_us;
         }
         Self { wait_us: wait_us.max(0.0), alone_us, stretch, stretch_max, ..Self::default() }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 
-use super::atomic_f32::AtomicF32;
+use super::{atomic_f32::AtomicF32, spread::Spread};
 
 const CLASSES: usize = 64;
 
@@ -17,7 +17,7 @@ const SMOOTHING_MAX: u8 = 64;
 
 /// Calls that take about equally long on one node. There are two classes for each doubling of the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SizeClass(u8);
+pub(crate) struct SizeClass(pub(super) u8);
 
 impl SizeClass {
     /// One token of a generation, whose length is unknown until it ends.
@@ -58,6 +58,7 @@ pub(super) struct Sizes {
     with_run: AtomicU64,
     with_response: AtomicU64,
     is_warm_up_calibrated: AtomicBool,
+    pub(super) spread: Spread,
     classes: [Class; CLASSES],
 }
 
@@ -75,6 +76,7 @@ impl Default for Sizes {
             with_run: AtomicU64::new(0),
             with_response: AtomicU64::new(0),
             is_warm_up_calibrated: AtomicBool::new(false),
+            spread: Spread::default(),
             classes: std::array::from_fn(|_| Class::default()),
         }
     }

@@ -1,6 +1,20 @@
 //! The balancer's statistics, for member lists and metrics.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use lineside_wire::{ModelName, NodeId};
+
+use super::{Balancer, Entry, micros};
+
+/// How long panic mode is reported after its last lease, in microseconds, so that monitoring can observe it.
+const PANIC_REPORTED_FOR_US: u64 = 10_000_000;
+
+/// How long a model counts as failing on a node after its last ejection began, unless a call succeeds there.
+const FAILING_REPORTED_FOR_US: u64 = 300_000_000;
 
 /// Why a peer was ejected, that is, temporarily removed from load balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,4 +92,72 @@ pub struct Panic {
     pub is_on: bool,
     /// The total number of calls that panic mode has sent to ejected peers.
     pub leases: u64,
+}
+
+/// A model whose calls fail or hang on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailingModel {
+    /// The model.
+    pub model: ModelName,
+    /// The node's name.
+    pub node: Arc<str>,
+}
+
+impl Balancer {
+    /// Returns the statistics of each candidate.
+    #[must_use]
+    pub fn statistics(&self, now: Instant) -> BTreeMap<NodeId, PeerStatistics> {
+        let now = self.timestamp(now);
+        let entries = self.entries.load();
+        let calls: u64 = entries.iter().map(|entry| entry.peer.counts(now).calls()).sum();
+        let slow_start = micros(self.settings().slow_start);
+        let statistics = entries.iter().map(|entry @ Entry { candidate, peer, .. }| {
+            let share = peer.counts(now).calls() * 100 / calls.max(1);
+            let share = u8::try_from(share).unwrap_or(100);
+            (
+                candidate.node,
+                PeerStatistics { share, ..peer.statistics(entry.overall_health(), slow_start, now) },
+            )
+        });
+        statistics.collect()
+    }
+
+    /// Returns each candidate's load: this balancer's calls in flight, plus those of other callers as last reported.
+    #[must_use]
+    pub fn loads(&self, now: Instant) -> BTreeMap<NodeId, u64> {
+        let now = self.timestamp(now);
+        self.entries
+            .load()
+            .iter()
+            .map(|Entry { candidate, peer, .. }| (candidate.node, peer.load(now)))
+            .collect()
+    }
+
+    /// Returns the state of panic mode.
+    #[must_use]
+    pub fn panic(&self, now: Instant) -> Panic {
+        let panicked_at = self.panicked_at.load(Relaxed);
+        let is_on = panicked_at != 0 && self.timestamp(now) <= panicked_at + PANIC_REPORTED_FOR_US;
+        Panic { is_on, leases: self.panic_leases.load(Relaxed) }
+    }
+
+    /// Returns the models that have failed repeatedly on a node in service, and have not worked there since.
+    #[must_use]
+    pub fn failing_models(&self, now: Instant) -> Vec<FailingModel> {
+        let (entries, now, mut failing) = (self.entries.load(), self.timestamp(now), Vec::new());
+        for Entry { candidate, replicas, .. } in
+            entries.iter().filter(|entry| entry.candidate.accepts_calls())
+        {
+            for (served, replica) in candidate.models().iter().zip(replicas) {
+                if replica.health.is_sick()
+                    && now < replica.progressed_at.load(Relaxed) + FAILING_REPORTED_FOR_US
+                {
+                    failing
+                        .push(FailingModel { model: served.name.clone(), node: Arc::clone(&candidate.name) });
+                }
+            }
+        }
+        failing.dedup();
+        failing
+    }
 }

@@ -10,6 +10,8 @@ mod speed;
 mod two_gateways;
 mod versions;
 
+use std::collections::BTreeMap;
+
 use lineside_wire::{LoadReport, ModelName, ModelState, ModelVersion, Standing};
 use rand::{SeedableRng, rngs::StdRng};
 

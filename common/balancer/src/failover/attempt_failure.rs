@@ -109,14 +109,11 @@ impl AttemptFailure {
             Self::Busy { retry_after } => Outcome::Full { load: load_of(failure), retry_after },
             Self::Leaving => Outcome::Leaving,
             Self::NothingSent | Self::Broken => Outcome::Failed,
-            // A fault is a response, so the peer is alive. The caller's deadline may simply have been too short.
-            Self::Timeout(_)
-            | Self::ModelNotFound
-            | Self::NotReady
-            | Self::NoState
-            | Self::TooLargeForNode
-            | Self::LostByGateway
-            | Self::Permanent => Outcome::Heard,
+            Self::Timeout(_) => Outcome::Expired,
+            Self::ModelNotFound | Self::NotReady | Self::NoState | Self::LostByGateway | Self::Permanent => {
+                Outcome::Heard
+            }
+            Self::TooLargeForNode => Outcome::TooSmall,
             // The pool reports this only if another peer succeeds. Until then, the input is the likelier cause.
             Self::ModelFailed => Outcome::Erred,
         }

@@ -2,6 +2,7 @@
 
 use std::{
     pin::Pin,
+    sync::{Arc, atomic::AtomicBool},
     task::{Context, Poll},
 };
 
@@ -28,6 +29,8 @@ pub(super) struct Attempt<'a> {
     pub(super) why: Why,
     pub(super) started_at: Instant,
     pub(super) stall: StallDetector,
+    /// Set once the peer has responded to its ping, if the call is held until then.
+    pub(super) is_released: Option<Arc<AtomicBool>>,
     /// `None` for the node in this process.
     pub(super) link: Option<LinkWatch>,
     pub(super) transit: Option<&'a Transit>,
@@ -80,6 +83,10 @@ impl<'a> InFlight<'a> {
         self.slots.iter_mut().filter_map(Option::as_deref_mut)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Attempt<'a>> {
+        self.slots.iter().filter_map(Option::as_deref)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.slots.iter().all(Option::is_none)
     }
@@ -94,7 +101,16 @@ impl<'a> InFlight<'a> {
 
     /// Cancels any one attempt. Unless its peer has stalled, `outcome` says why.
     pub(super) fn pop(&mut self, outcome: &'static str) -> Option<Box<Attempt<'a>>> {
-        let mut attempt = self.slots.iter_mut().find_map(Option::take)?;
+        self.pop_if(outcome, |_| true)
+    }
+
+    /// The same for an attempt that `matches`.
+    pub(super) fn pop_if(
+        &mut self,
+        outcome: &'static str,
+        matches: impl Fn(&Attempt<'a>) -> bool,
+    ) -> Option<Box<Attempt<'a>>> {
+        let mut attempt = self.slots.iter_mut().find_map(|slot| slot.take_if(|attempt| matches(attempt)))?;
         attempt.update_link_delay();
         attempt.record_failure(if attempt.stall.liveness() == Liveness::Stalled {
             "STALLED"

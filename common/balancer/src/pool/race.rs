@@ -12,12 +12,21 @@
 
 mod head_start;
 
-use std::{future::poll_fn, ops::Deref, sync::Arc, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::Poll,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use lineside_mesh::{CallFailure, Demand, Destination, Outbound, PartialCall, Transfer};
 use lineside_wire::{
-    CallContext, Executed,
+    CallContext, Executed, InferParams, NodeId,
     client_share::ClientParams,
     line::{LineParams, YIELDED_PARAMETER},
     method,
@@ -39,7 +48,8 @@ use crate::{
     budget::Why,
     call::{CallError, InferCall, InferReply},
     failover::{
-        HedgeTimers, History, Intervention, Liveness, Next, StallDetector, StallTimeouts, intervention,
+        HedgeTimers, History, Intervention, Liveness, Next, REDIAL_AFTER, StallDetector, StallTimeouts,
+        intervention,
     },
     transit::Transit,
     transport::Transport,
@@ -191,6 +201,7 @@ impl<'a, T: Transport> Race<'a, T> {
         let context = CallContext { timeout_us, attempt, is_load_optional, ..call.context.clone() };
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
         let client = self.transit.map_or(0, Transit::client);
+        let mut is_released = None;
         let (future, stall, link) =
             match own.and_then(|own| own.infer_for(client, &call.params, &call.payload, &context)) {
                 // An in-process call has no connection that could stall.
@@ -208,9 +219,14 @@ impl<'a, T: Transport> Race<'a, T> {
                     } else {
                         self.send(to, context, transfer, ClientParams::new(&call.params, client))
                     };
-                    if self.history.saw_crash() {
-                        let pool = self.pool;
-                        future = Box::pin(async move { pool.unless_dead(to, future).await? });
+                    if self.history.saw_outage() {
+                        let (pool, is_released) =
+                            (self.pool, Arc::clone(is_released.insert(Arc::<AtomicBool>::default())));
+                        future = Box::pin(async move {
+                            pool.ping(to).await?;
+                            is_released.store(true, Relaxed);
+                            future.await
+                        });
                     }
                     (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
                 }
@@ -221,6 +237,7 @@ impl<'a, T: Transport> Race<'a, T> {
             why,
             started_at: now,
             stall,
+            is_released,
             link,
             transit: self.transit,
         })
@@ -286,7 +303,7 @@ impl<'a, T: Transport> Race<'a, T> {
         match next {
             Next::GiveUp(error) => Step::Done(Err(error)),
             Next::Wait => Step::Wait,
-            Next::Reroute if in_flight.is_empty() => self.next_lease(Why::Moved, Instant::now()),
+            Next::Reroute if in_flight.is_empty() => self.reroute(left),
             Next::Reroute => {
                 if why == Why::Slow {
                     // The second attempt ran nothing, and the first is still overdue.
@@ -305,6 +322,20 @@ impl<'a, T: Transport> Race<'a, T> {
         }
     }
 
+    /// Continues a call whose only attempt ran nothing.
+    fn reroute(&self, left: Duration) -> Step {
+        // A route keeps the rest of the time for its targets.
+        let may_redial = self.history.may_redial(left)
+            && !self.call.params.parameters.contains_key(InferParams::QUEUE_TIMEOUT);
+        match self.next_lease(Why::Moved, Instant::now()) {
+            Step::Begin(..) if !self.pool.try_reroute(&self.history) => {
+                Step::Done(Err(self.history.clone().denied(&self.call.params)))
+            }
+            Step::Done(_) if may_redial && self.try_retry(Why::Repeat, false) => Step::Backoff(REDIAL_AFTER),
+            step => step,
+        }
+    }
+
     fn give_up(&self) -> Step {
         Step::Done(Err(self.history.clone().give_up(&self.call.params)))
     }
@@ -312,7 +343,8 @@ impl<'a, T: Transport> Race<'a, T> {
     /// Returns whether an attempt is still unsent. Its connection may have opened since the last stall check.
     fn is_unsent(&self, attempt: &Attempt<'_>) -> bool {
         let connected = || self.pool.transport.signs(destination(&attempt.lease)).is_some();
-        attempt.link.as_ref().is_some_and(LinkWatch::is_waiting)
+        attempt.is_released.as_ref().is_some_and(|is_released| !is_released.load(Relaxed))
+            || attempt.link.as_ref().is_some_and(LinkWatch::is_waiting)
             || (attempt.stall.liveness() == Liveness::Unsent && !connected())
     }
 
@@ -361,6 +393,7 @@ impl<'a, T: Transport> Race<'a, T> {
             if stall.check(signs, pool.balancer.stalled_at(lease), now.into_std()) {
                 debug!(model = %self.call.params.model, node = %lease.node(), "peer stalled");
                 pool.balancer.report_stall(lease, now.into_std());
+                self.history.on_stall();
                 pool.budget.counters().stalls.increment();
             }
         }
@@ -370,11 +403,12 @@ impl<'a, T: Transport> Race<'a, T> {
     /// Starts a second attempt, if one is due and another peer can take it.
     fn intervene(&mut self, in_flight: &mut InFlight<'_>) -> Step {
         let now = Instant::now();
-        let Some(only) = in_flight.only() else {
+        if in_flight.only().is_none() {
             // An expired timer that stayed armed would fire in a busy loop.
             self.timers = HedgeTimers::default();
-            return Step::Wait;
-        };
+        }
+        let stuck = || in_flight.iter().find(|attempt| self.is_stuck(attempt));
+        let Some(only) = in_flight.only().or_else(stuck) else { return Step::Wait };
         let liveness = match only.stall.liveness() {
             Liveness::Unsent if !self.is_unsent(only) => Liveness::Alive,
             Liveness::Stalled if self.is_unsent(only) => Liveness::Unsent,
@@ -406,8 +440,9 @@ impl<'a, T: Transport> Race<'a, T> {
             })
         });
         match alternative {
+            Ok(_) if action == Intervention::Replace && !self.pool.try_reroute(&self.history) => {}
             Ok(lease) if action == Intervention::Replace => {
-                self.cancel_unsent(in_flight);
+                self.cancel_unsent(in_flight, only.lease.node());
                 return Step::Begin(lease, why);
             }
             Ok(lease) if self.try_withdraw(why, false) => return Step::Begin(lease, why),
@@ -424,14 +459,20 @@ impl<'a, T: Transport> Race<'a, T> {
         Step::Wait
     }
 
-    /// Cancels all attempts in flight. The caller has checked that they are unsent.
-    fn cancel_unsent(&mut self, in_flight: &mut InFlight<'_>) {
-        while let Some(attempt) = in_flight.pop("UNSENT") {
+    /// Returns whether an attempt is still unsent, and its peer has shown no sign of life in time.
+    fn is_stuck(&self, attempt: &Attempt<'_>) -> bool {
+        attempt.stall.liveness() != Liveness::Alive && self.is_unsent(attempt)
+    }
+
+    /// Cancels the attempt at `node`. The caller has checked that it is unsent.
+    fn cancel_unsent(&mut self, in_flight: &mut InFlight<'_>, node: NodeId) {
+        if let Some(attempt) = in_flight.pop_if("UNSENT", |attempt| attempt.lease.node() == node) {
             let Attempt { lease, started_at, .. } = *attempt;
             let reason = format!("no connection within {:?}", started_at.elapsed());
             let unsent = CallFailure::Lost { node: lease.node(), sent: false, died: false, reason };
             // Ignore the outcome, which would eject the peer: a slow handshake may still succeed.
             let (_, _) = self.history.on_failure(unsent, false, Duration::ZERO, 0.0);
+            self.pool.balancer.report_stall(&lease, Instant::now().into_std());
             self.pool.report(lease, Outcome::Late);
         }
     }

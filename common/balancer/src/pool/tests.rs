@@ -108,8 +108,17 @@ impl Transport for Arc<Network> {
     ) -> Result<Reply, CallFailure> {
         let _open = Open::begin(&self.open);
         let node = to.node;
-        self.seen.lock().unwrap().push((node, call.context));
-        match self.manner(node) {
+        let manner = match self.manner(node) {
+            manner if call.method != method::PING => {
+                self.seen.lock().unwrap().push((node, call.context));
+                manner
+            }
+            manner @ (Manner::Dead | Manner::Away | Manner::Deaf) => manner,
+            Manner::Stops(_, lives) if lives <= self.age() => Manner::Silent,
+            Manner::Connects(connect, _) => Manner::Connects(connect, Duration::ZERO),
+            _ => return Ok(sum(node)),
+        };
+        match manner {
             Manner::Works(time) => {
                 sleep(time).await;
                 Ok(sum(node))
@@ -172,12 +181,6 @@ impl Transport for Arc<Network> {
             Manner::Deaf => Some(Signs { packets: self.packets.fetch_add(1, Relaxed), acknowledged: 7 }),
             _ => both(self.packets.fetch_add(1, Relaxed)),
         }
-    }
-
-    async fn is_port_closed(&self, to: Destination) -> bool {
-        let is_closed = matches!(self.manner(to.node), Manner::Dead);
-        sleep(Duration::from_millis(if is_closed { 1 } else { 20 })).await;
-        is_closed
     }
 
     fn quiet_max(&self) -> Duration {
@@ -309,23 +312,51 @@ async fn a_call_outlives_the_node_that_held_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_cannot_be_reached_are_passed_over_as_far_as_the_setting_allows() {
+async fn nodes_that_cannot_be_reached_are_passed_over_as_far_as_the_retry_budget_allows() {
     let away = Manner::Away;
     let cluster = [("a", away), ("b", away), ("c", away), ("d", away), ("weld", QUICK)];
     let fixture = Fixture::with(cluster);
-    let error = fixture.send().await.unwrap_err();
-    assert!(matches!(error, CallError::NoNode { .. }), "{error:?}");
-    // Three are ejected now.
-    assert_eq!(fixture.send().await.unwrap().report.attempts, 2);
+    assert_eq!(fixture.send().await.unwrap().report.attempts, 5);
     assert_eq!(fixture.send().await.unwrap().report.attempts, 1);
 
-    let mut fixture = Fixture::with(cluster);
-    fixture.set_attempts_max(5);
-    assert_eq!(fixture.send().await.unwrap().report.attempts, 5);
+    let fixture = Fixture::with(cluster);
+    while fixture.pool.budget.withdraw_retry(Instant::now().into_std()) {}
+    let error = fixture.send().await.unwrap_err();
+    assert!(
+        matches!(&error, CallError::NoNode { reason, .. } if reason.contains("retry budget")),
+        "{error:?}"
+    );
+    assert_eq!(fixture.asked().len(), 3);
+
     let mut fixture = Fixture::with(cluster);
     fixture.set_attempts_max(1);
     assert!(fixture.send().await.is_err());
     assert_eq!(fixture.asked().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_the_nodes_that_died_unnoticed_only_one_gets_the_call() {
+    for dead in [Manner::Dead, Manner::Deaf] {
+        let fixture = Fixture::with([("a", dead), ("b", dead), ("c", dead), ("weld", QUICK)]);
+        assert_eq!(fixture.send().await.unwrap().report.node, id("weld"), "{dead:?}");
+        assert_eq!(fixture.asked(), [id("a"), id("weld")], "{dead:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_connection_was_lost_in_silence_is_dialled_until_the_deadline() {
+    let lost = Manner::Breaks(Duration::from_secs(2));
+    for (away_for, is_served) in [(4, true), (20, false)] {
+        let fixture = Fixture::with([("press", lost)]);
+        let outage = async {
+            sleep(Duration::from_secs(1)).await;
+            fixture.network.set("press", Manner::Away);
+            sleep(Duration::from_secs(away_for)).await;
+            fixture.network.set("press", QUICK);
+        };
+        let (result, ()) = tokio::join!(fixture.send(), outage);
+        assert_eq!(result.is_ok(), is_served, "{result:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

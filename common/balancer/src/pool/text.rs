@@ -137,6 +137,9 @@ impl Pool<Mesh> {
                 return Err(history.timeout_error(Executed::No));
             }
             let lease = match self.lease_for_text(call, excluded, history, why == Why::Repeat, now) {
+                Ok(_) if why == Why::Moved && call.params.begun.is_none() && !self.try_reroute(history) => {
+                    return Err(history.clone().denied(&error_params(call)));
+                }
                 Ok(lease) => lease,
                 // The caller already has part of the text, so wait for capacity. A new generation is rejected instead.
                 Err(NoLease::Exhausted)
@@ -234,11 +237,12 @@ impl Pool<Mesh> {
         };
         let mut items = self.transport.call_streaming(to, outbound).boxed();
         let first = async {
-            if history.saw_crash() {
-                self.unless_dead(to, items.next()).await.unwrap_or_else(|failure| Some(Err(failure)))
-            } else {
-                items.next().await
+            if history.saw_outage()
+                && let Err(failure) = self.ping(to).await
+            {
+                return Some(Err(failure));
             }
+            items.next().await
         };
         let first = match timeout_at(deadline + DEADLINE_GRACE, first).await {
             Ok(first) => decode_item(first, to.node),

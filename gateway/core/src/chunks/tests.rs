@@ -264,7 +264,12 @@ async fn a_route_is_told_of_a_slow_request_only_if_its_deadline_stands() {
 async fn a_lost_or_rejected_chunk_runs_again_alone() {
     let nodes = Nodes::embedding(25, |number, call, reply| match number {
         5 => Err(CallError::Lost { node: testing::node_id("weld"), attempts: 1, reason: String::new() }),
-        20 => Err(CallError::AllBusy { model: call.params.model.clone(), nodes: 2, retry_after: TIMEOUT }),
+        20 => Err(CallError::AllBusy {
+            model: call.params.model.clone(),
+            nodes: 2,
+            retry_after: TIMEOUT,
+            reason: String::new(),
+        }),
         _ => Ok(reply),
     });
     let call = texts(200);

@@ -12,7 +12,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use lineside_balancer::{Balancer, PeerStatistics, Roster};
+use lineside_balancer::{Balancer, FailingModel, PeerStatistics, Roster};
 use lineside_certs::Credentials;
 use lineside_discovery::{ClusterView, Counters, Discovery, Member};
 use lineside_distribution::DesiredState;
@@ -284,6 +284,11 @@ impl ClusterState {
     /// Returns this member's links to the others.
     pub fn links(&self) -> LinkReport {
         self.context.addresses.link_report()
+    }
+
+    /// Returns the models whose calls from this member fail or hang on one node.
+    pub fn failing_models(&self) -> Vec<FailingModel> {
+        self.balancer.iter().flat_map(|balancer| balancer.failing_models(Instant::now().into_std())).collect()
     }
 
     /// Subscribes to roster changes.

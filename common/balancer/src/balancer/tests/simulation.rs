@@ -1,13 +1,25 @@
-//! The balancer on seeded random clusters, judged by a greedy oracle that knows the true queues and mean times.
+//! The balancer on seeded random clusters: healthy ones beside a greedy oracle that knows the true queues and mean times,
+//! and troubled ones beside plain least connections with ejection.
 //!
-//! `LINESIDE_CLUSTERS=100 tests/scripts/rust against_an_oracle --nocapture` prints the table of the manual.
+//! `LINESIDE_CLUSTERS=100 tests/scripts/rust random_clusters --nocapture` prints the figures of the manual.
+
+#![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their simulation")]
 
 mod cluster;
+mod gateways;
 mod node;
+mod plant;
+mod troubles;
 mod world;
 
 use cluster::Cluster;
+use gateways::Gateway;
+use troubles::Troubled;
 use world::{Outcomes, Picker, World};
+
+fn cluster_count() -> u64 {
+    std::env::var("LINESIDE_CLUSTERS").map_or(20, |count| count.parse().unwrap())
+}
 
 impl Outcomes {
     fn mean(&self) -> f64 {
@@ -85,7 +97,7 @@ fn judge(seed: u64) -> ([[f64; 5]; 2], [f64; 2]) {
 
 #[test]
 fn random_clusters_are_balanced_well_against_an_oracle() {
-    let count = std::env::var("LINESIDE_CLUSTERS").map_or(20, |count| count.parse().unwrap());
+    let count = cluster_count();
     let judged: Vec<_> = (0..count).map(judge).collect();
     println!("median, 95 of 100, and clusters of {count} that reach the target");
     let mut failed = Vec::new();
@@ -105,4 +117,55 @@ fn random_clusters_are_balanced_well_against_an_oracle() {
     }
     assert!(failed.is_empty(), "{failed:?}");
     assert!(shares(0).all(|share| share <= 5.0));
+}
+
+/// The most that lost calls and mean latency may be, as a multiple of those of least connections.
+const RATIO_MAX: f64 = 1.05;
+
+/// Returns the lost calls under Lineside and under least connections, and the ratio of their mean latencies.
+fn compare(seed: u64) -> ([usize; 2], f64) {
+    let troubled = Troubled::random(seed);
+    let calls = troubled.calls(f64::MAX);
+    let times = [Gateway::Lineside, Gateway::LeastConnections]
+        .map(|gateway| gateways::run(&troubled, &calls, gateway));
+    let lost = times.each_ref().map(|times| times.iter().filter(|time| time.is_none()).count());
+    // Over the calls that both served, so that neither gains by losing long ones.
+    let served = || times[0].iter().zip(&times[1]).filter_map(|(own, other)| own.zip(*other));
+    let ratio = served().map(|(own, _)| own).sum::<f64>() / served().map(|(_, other)| other).sum::<f64>();
+    println!(
+        "seed {seed}: lost {lost:?} of {}, mean latency {ratio:.3}; {}",
+        calls.len(),
+        troubled.summary()
+    );
+    (lost, ratio)
+}
+
+#[test]
+fn troubled_random_clusters_do_no_worse_than_with_least_connections() {
+    let compared = Vec::from_iter((0..cluster_count()).map(compare));
+    let loses_more = |[own, other]: [usize; 2]| RATIO_MAX * (other as f64) < own as f64;
+    let worse = (0..).zip(&compared).filter(|(_, (lost, ratio))| loses_more(*lost) || RATIO_MAX < *ratio);
+    let worse = Vec::from_iter(worse.map(|(seed, _): (u64, _)| seed));
+    let lost = [0, 1].map(|who| compared.iter().map(|(lost, _)| lost[who]).sum::<usize>());
+    let mut ratios = Vec::from_iter(compared.iter().map(|(_, ratio)| *ratio));
+    ratios.sort_by(f64::total_cmp);
+    println!(
+        "lost in all: {lost:?}; median ratio of mean latencies {:.2}; worse: {worse:?}",
+        ratios[ratios.len() / 2]
+    );
+    assert!(worse.len() * 100 <= compared.len(), "{worse:?}");
+}
+
+/// Prints ten of those clusters that one computer can run as real processes.
+#[test]
+#[ignore = "input of tests/bench/peers/troubles.py"]
+fn print_small_troubled_clusters() {
+    let is_small = |Troubled { cluster, timeout, .. }: &Troubled| {
+        cluster.machines.len() <= 6
+            && *timeout <= 30e6
+            && (8e-6..60e-6).contains(&(cluster.load * cluster.capacity()))
+    };
+    for troubled in (0..).map(Troubled::random).filter(is_small).take(10) {
+        println!("{}", troubled.to_json(&troubled.calls(30e6)));
+    }
 }

@@ -2,6 +2,7 @@
 
 use lineside_mesh::Forecast;
 use lineside_wire::{RunReport, timing::ProbeAction};
+use rand::RngExt as _;
 
 use super::*;
 
@@ -110,7 +111,7 @@ impl Plant {
     fn finish(&mut self, mut lease: Lease, bytes: usize, took: Duration, batch: u32) {
         self.fixture.pass(took.min(self.timeout));
         if self.timeout < took {
-            return self.fixture.report(lease, Outcome::Heard);
+            return self.fixture.report(lease, Outcome::Expired);
         }
         let report = RunReport {
             node: lease.node(),
@@ -297,6 +298,38 @@ fn a_warm_up_run_that_requests_contradict_is_soon_distrusted() {
     (plant.is_line, plant.warm_ups) = (true, [("box".to_owned(), Some(ms(20)))].into());
     let (on_box, all) = plant.work(240, "box");
     assert!(on_box <= 6, "{on_box} of {all}");
+}
+
+#[test]
+fn equal_nodes_stay_equal_although_one_run_in_five_is_long() {
+    let (mut plant, mut rng) = (Plant::new([("press", 1, 20), ("weld", 1, 20)]), StdRng::seed_from_u64(1));
+    let mut queued = 0;
+    for _ in 0..1_000 {
+        let [first, second] = [(); 2].map(|()| plant.lease("add", 8));
+        queued += usize::from(first.node() == second.node());
+        for lease in [first, second] {
+            plant.finish(lease, 8, ms(if rng.random_ratio(1, 5) { 200 } else { 20 }), 1);
+        }
+    }
+    assert!(queued <= 10, "{queued}");
+}
+
+#[test]
+fn a_model_that_hangs_leaves_its_node_and_is_named_while_the_other_one_stays() {
+    let mut plant = Plant::new([("box", 2, 8), ("server", 2, 2)]);
+    plant.timeout = ms(1_000);
+    plant.work(10, "server");
+    let mut lost = 0;
+    for _ in 0..100 {
+        let lease = plant.lease("add", 8);
+        let hangs = name(&lease) == "server";
+        lost += usize::from(hangs);
+        plant.finish(lease, 8, ms(if hangs { 4_000 } else { 8 }), 1);
+        assert_eq!(plant.call("large", 8), "server");
+    }
+    assert!(lost <= 8, "{lost}");
+    let failing = plant.fixture.balancer.failing_models(plant.fixture.now);
+    assert_eq!(Vec::from_iter(failing.iter().map(|it| (&it.model, &*it.node))), [(&add(), "server")]);
 }
 
 #[test]

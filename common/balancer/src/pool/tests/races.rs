@@ -377,10 +377,12 @@ async fn a_node_that_lives_and_hangs_has_its_calls_answered_elsewhere_after_a_se
     assert_eq!(reply.unwrap().report.node, id("weld"));
     assert!((millis(1_000)..=millis(1_010)).contains(&took), "{took:?}");
     assert_eq!((fixture.counted(Why::Slow), fixture.counted(Why::Stall)), (1, 0));
-    // Three of them, and nobody waits for it any more.
+    // Two of them, and nobody waits for it any more.
     fixture.send_to_press().await.0.unwrap();
-    fixture.send_to_press().await.0.unwrap();
-    assert!(fixture.is_ejected("press") && fixture.cancelled_all());
+    fixture.work(20).await;
+    assert!(fixture.counted(Why::Slow) == 2 && fixture.cancelled_all());
+    let failing = fixture.pool.balancer().failing_models(Instant::now().into_std());
+    assert_eq!(Vec::from_iter(failing.iter().map(|it| (&it.model, &*it.node))), [(&add(), "press")]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -594,12 +596,12 @@ proptest! {
             let asked = fixture.asked();
             sleep(Duration::from_secs(10)).await;
             assert_eq!(fixture.asked(), asked);
-            assert!(asked.len() <= 3, "{asked:?}");
-            let attempts = result.as_ref().map_or_else(CallError::attempts, |reply| reply.report.attempts);
-            assert!(usize::from(attempts) <= asked.len(), "{attempts} of {asked:?}");
-            if result.is_ok() {
-                assert_eq!(usize::from(attempts), asked.len());
+            // Attempts whose ping failed were not sent.
+            if let Ok(reply) = &result {
+                assert!(asked.len() <= usize::from(reply.report.attempts), "{reply:?} of {asked:?}");
             }
+            let is_busy = |node: &&NodeId| matches!(fixture.network.manner(**node), Manner::Fails(FaultCode::Busy));
+            assert!(asked.iter().filter(is_busy).count() <= 3, "{asked:?}");
             let may_run = |node: &&NodeId| !matches!(
                 fixture.network.manner(**node),
                 Manner::Fails(FaultCode::Busy | FaultCode::Draining) | Manner::Away | Manner::HasNoState

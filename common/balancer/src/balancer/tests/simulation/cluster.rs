@@ -22,7 +22,7 @@ pub(super) struct Machine {
 pub(super) struct Model {
     /// The mean run time of its usual request on the fastest possible machine.
     pub(super) time: f64,
-    bytes: f64,
+    pub(super) bytes: f64,
     /// Whether a run's time is proportional to its request's size.
     scales: bool,
 }
@@ -48,7 +48,7 @@ pub(super) struct Slowdown {
 
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
-    seed: u64,
+    pub(super) seed: u64,
     pub(super) machines: Vec<Machine>,
     pub(super) models: Vec<Model>,
     pub(super) gateways: usize,
@@ -61,7 +61,7 @@ pub(super) struct Cluster {
 /// Sizes as multiples of a model's usual one: most requests are usual, and one in twenty is eight times as large.
 const SIZES: [(f64, f64); 3] = [(0.25, 0.25), (1.0, 0.7), (8.0, 0.05)];
 
-fn log_uniform(rng: &mut StdRng, low: f64, high: f64) -> f64 {
+pub(super) fn log_uniform(rng: &mut StdRng, low: f64, high: f64) -> f64 {
     rng.random_range(low.ln()..high.ln()).exp()
 }
 
@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     /// Returns the mean of a model's run time on the fastest possible machine.
-    fn mean_time(model: &Model) -> f64 {
+    pub(super) fn mean_time(model: &Model) -> f64 {
         model.time * if model.scales { Self::mean_size() } else { 1.0 }
     }
 

@@ -87,6 +87,13 @@ impl Node {
         }
     }
 
+    /// Takes a call out of its queue, and with `aborts` ends its run too.
+    pub(super) fn cancel(&mut self, call: usize, model: usize, aborts: bool) {
+        self.queues[model].retain(|job| job.call != call);
+        self.running.retain(|job| job.call != call || !aborts);
+        self.start(model);
+    }
+
     /// Ends the run with the least work left.
     pub(super) fn finish(&mut self) -> Job {
         let least =

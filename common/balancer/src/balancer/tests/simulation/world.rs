@@ -109,11 +109,11 @@ pub(super) struct World<'a> {
     outcomes: Outcomes,
 }
 
-fn node_id(index: usize) -> NodeId {
+pub(super) fn node_id(index: usize) -> NodeId {
     NodeId::from_bytes([index as u8; 16])
 }
 
-fn index_of(node: NodeId) -> usize {
+pub(super) fn index_of(node: NodeId) -> usize {
     node.as_bytes()[0].into()
 }
 
@@ -439,6 +439,6 @@ impl<'a> World<'a> {
     }
 }
 
-fn duration(us: f64) -> Duration {
+pub(super) fn duration(us: f64) -> Duration {
     Duration::from_nanos((us * 1e3) as u64)
 }
