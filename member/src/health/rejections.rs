@@ -139,6 +139,7 @@ impl ModelHistory {
         let route = self.routes.entry(counts.route).or_default();
         let totals = Sample { succeeded: counts.succeeded, rejected: counts.unsuccessful };
         let sample = totals.minus(std::mem::replace(&mut route.totals, totals));
+        route.known_good.iter_mut().for_each(|good| good.complete_from(&self.fingerprint));
         // A sample that spans a change cannot be attributed to either side.
         if has_changed {
             return;

@@ -146,6 +146,15 @@ impl Fingerprint {
             .extend(model.nodes.iter().map(|(property, nodes)| (*property, nodes.keys().copied().collect())));
     }
 
+    /// Takes the properties that were unknown from a later state of the same model, so that their changes count.
+    pub(super) fn complete_from(&mut self, later: &Self) {
+        if !later.is_update_of(self) {
+            for (property, values) in &later.0 {
+                self.0.entry(*property).or_insert_with(|| values.clone());
+            }
+        }
+    }
+
     /// Returns whether a property has gained a value since `earlier`. Properties unknown to `earlier` are ignored.
     pub(super) fn is_update_of(&self, earlier: &Self) -> bool {
         self.0

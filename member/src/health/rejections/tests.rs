@@ -70,6 +70,19 @@ fn rejections_after_any_kind_of_update_are_a_problem_with_a_stable_message() {
 }
 
 #[test]
+fn a_property_that_was_unknown_at_the_first_success_shows_a_later_update() {
+    let mut gateway = TestGateway { rejections: Rejections::default(), ..TestGateway::new() };
+    gateway.serve([ModelInfo { engine: None, ..part(1, "a") }]);
+    gateway.run(1, 1, 0);
+    gateway.serve([ModelInfo { tasks: vec![Task::Embed], ..part(1, "a") }]);
+    assert_eq!(gateway.run(10, 0, 1), PROBLEM);
+    gateway.serve([part(1, "a")]);
+    gateway.run(1, 1, 0);
+    gateway.serve([part(1, "b")]);
+    assert_eq!(gateway.run(10, 0, 1), PROBLEM);
+}
+
+#[test]
 fn a_problem_ends_with_a_rollback_or_with_successes() {
     let mut gateway = TestGateway::new();
     gateway.serve([part(2, "b")]);
