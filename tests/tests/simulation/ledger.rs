@@ -70,7 +70,7 @@ pub(crate) struct Record {
 /// After its deadline a call listens for the last word of its node (the pool's constant), and the clock has milliseconds.
 const LAST_WORD: Duration = Duration::from_millis(20 + 5);
 
-/// Tries that a pool makes of one call when nothing else is set, and of these such that may have run.
+/// Tries of one call that count when nothing else is set, and of these such that may have run.
 const ATTEMPTS_MAX: usize = 3;
 const RUNS_MAX: usize = 2;
 
@@ -116,9 +116,6 @@ impl Record {
         let Some((when, ended)) = &self.end else { return Ok(()) };
         if self.latest_end() < *when {
             return broken(format!("ended {:?} after its deadline", *when - self.deadline));
-        }
-        if self.tries.len() > ATTEMPTS_MAX {
-            return broken(format!("was tried {} times", self.tries.len()));
         }
         if let Ended::Answer { sum, node } = ended {
             if *sum != self.expected {

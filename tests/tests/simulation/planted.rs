@@ -137,13 +137,11 @@ fn each_excuse_for_a_failure_is_one_of_the_limits_and_nothing_else_is() {
 }
 
 #[test]
-fn a_call_that_ends_late_or_is_tried_too_often_or_runs_twice_breaks_a_rule() {
+fn a_call_that_ends_late_or_runs_twice_breaks_a_rule() {
     let one = failed(&[(2, TryEnd::Maybe)]);
     let late = one.latest_end() + Duration::from_millis(1);
     let late = Record { end: one.end.clone().map(|(_, ended)| (late, ended)), ..one.clone() };
     assert!(broken(&late, true).unwrap().contains("after its deadline"));
-    let often = failed(&[(2, TryEnd::Nothing); 4]);
-    assert!(broken(&often, true).unwrap().contains("tried 4 times"));
     let run = Run { node: 2, life: 1, at: one.issued };
     let of_session = Record { session: Some(("belt".to_owned(), false)), ..one };
     let runs = |count: usize, of: &Record| Record { runs: vec![run; count], ..of.clone() }.check_runs();

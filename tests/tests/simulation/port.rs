@@ -11,7 +11,7 @@ use std::{
 
 use lineside_balancer::Transport;
 use lineside_mesh::{CallFailure, Destination, Outbound, Reply, Signs};
-use lineside_wire::{CallContext, NodeId};
+use lineside_wire::{CallContext, NodeId, method};
 use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 
@@ -19,6 +19,8 @@ use tokio::sync::{Notify, oneshot};
 pub(crate) enum Post {
     /// A try begins.
     Call { gateway: u8, call: u64, to: NodeId, context: CallContext, reply: oneshot::Sender<Answer> },
+    /// A try asks whether its node responds, before it sends the request.
+    Ping { gateway: u8, call: u64, to: NodeId, reply: oneshot::Sender<Answer> },
     /// Its future was dropped before the answer.
     Cancel { call: u64 },
 }
@@ -87,8 +89,10 @@ impl Transport for Port {
         let (reply, answer) = oneshot::channel();
         let id = self.mailbox.calls.fetch_add(1, Relaxed);
         let gateway = self.gateway;
-        let context = call.context;
-        self.mailbox.post(Post::Call { gateway, call: id, to: to.node, context, reply });
+        self.mailbox.post(match call.method {
+            method::PING => Post::Ping { gateway, call: id, to: to.node, reply },
+            _ => Post::Call { gateway, call: id, to: to.node, context: call.context, reply },
+        });
         let mut open = Open { mailbox: &self.mailbox, call: id, ended: false };
         let answer = answer.await;
         open.ended = true;

@@ -45,6 +45,7 @@ pub(crate) struct Packet {
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     Request(u64),
+    Ping(u64),
     Cancel(u64),
     Answer(u64, End),
 }

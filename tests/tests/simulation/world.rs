@@ -103,8 +103,8 @@ impl Ord for Entry {
 struct Call {
     gateway: u8,
     node: u8,
-    request: usize,
-    place: usize,
+    /// Its request and its place among that request's tries. A ping has none.
+    of: Option<(usize, usize)>,
     expires: Instant,
     conn: u64,
     sent: bool,

@@ -45,16 +45,34 @@ impl World {
                 }
                 let expires = self.now + left;
                 let reply = Some(reply);
-                let entry = Call { gateway, node: to, request, place, expires, conn: 0, sent: false, reply };
+                let entry = Call {
+                    gateway,
+                    node: to,
+                    of: Some((request, place)),
+                    expires,
+                    conn: 0,
+                    sent: false,
+                    reply,
+                };
                 self.calls.insert(call, entry);
                 self.note_crowd(to);
                 self.connect(gateway, to, call);
             }
+            Post::Ping { gateway, call, to, reply } => {
+                let (to, reply) = (number(to), Some(reply));
+                self.note(|| format!("call {call}: {gateway} pings {to}"));
+                let entry =
+                    Call { gateway, node: to, of: None, expires: self.now, conn: 0, sent: false, reply };
+                self.calls.insert(call, entry);
+                self.connect(gateway, to, call);
+            }
             Post::Cancel { call } => {
-                let Some(entry) = self.calls.remove(&call) else { return };
-                self.note(|| format!("call {call} of request {} is cancelled", entry.request));
+                let Some(entry @ Call { of: Some((request, place)), .. }) = self.calls.remove(&call) else {
+                    return;
+                };
+                self.note(|| format!("call {call} of request {request} is cancelled"));
                 let end = if entry.sent { TryEnd::Cancelled } else { TryEnd::Nothing };
-                self.records[entry.request].tries[entry.place].end.get_or_insert(end);
+                self.records[request].tries[place].end.get_or_insert(end);
                 if entry.sent {
                     self.send(entry.conn, entry.gateway, entry.node, Body::Cancel(call));
                 }
@@ -100,9 +118,9 @@ impl World {
     fn send_request(&mut self, conn: u64, call: u64) {
         let Some(entry) = self.calls.get_mut(&call) else { return };
         (entry.conn, entry.sent) = (conn, true);
-        self.told.insert(call, (entry.request, entry.expires, entry.gateway));
-        let gateway = entry.gateway;
-        let to = entry.node;
+        let Call { gateway, node: to, of, expires, .. } = *entry;
+        let Some((request, _)) = of else { return self.send(conn, gateway, to, Body::Ping(call)) };
+        self.told.insert(call, (request, expires, gateway));
         self.send(conn, gateway, to, Body::Request(call));
     }
 
@@ -188,9 +206,10 @@ impl World {
         if std::mem::replace(&mut message.delivered, true) && !twice {
             return;
         }
-        let conn = message.conn;
+        let (conn, gateway) = (message.conn, message.from);
         let body = message.body.clone();
         match body {
+            Body::Ping(call) => self.answer(n, conn, gateway, call, End::Sum(0)),
             Body::Request(call) => self.accept(n, conn, call),
             Body::Cancel(call) => {
                 if let Some(process) = self.nodes.get_mut(&n) {
@@ -353,12 +372,14 @@ impl World {
         };
         self.note(|| {
             let how = answer.as_ref().map_or_else(ToString::to_string, |_| "answered".to_owned());
-            format!("call {call} of request {}: {how}", entry.request)
+            format!("call {call} of {:?}: {how}", entry.of)
         });
-        self.records[entry.request].tries[entry.place].end.get_or_insert(end);
+        if let Some((request, place)) = entry.of {
+            self.records[request].tries[place].end.get_or_insert(end);
+        }
         if let Some(gateway) = self.gateways.get_mut(&entry.gateway) {
             let list = if is_failure { &mut gateway.failed } else { &mut gateway.answered };
-            if is_failure || end == TryEnd::Answered {
+            if is_failure || (end == TryEnd::Answered && entry.of.is_some()) {
                 list.insert(entry.node, self.now);
             }
         }
