@@ -176,7 +176,7 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
         fs::remove_file(workshop.models().join(file)).unwrap();
     }
     let second = start_node(&workshop).await;
-    assert_eq!(listed(&second), [(2, READY)]);
+    eventually("the highest version alone", async || listed(&second) == [(2, READY)]).await;
     assert!(rollout_command(&second, None).await.rollouts.is_empty(), "it was compared with none");
     second.node.rollouts_elsewhere(&[rollback_report(reported)], &[]);
     eventually("the version before", async || listed(&second) == [(1, READY), (2, UNAVAILABLE)]).await;

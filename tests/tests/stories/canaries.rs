@@ -106,12 +106,17 @@ async fn a_promotion_reaches_a_gateway_although_both_versions_stay_loaded() {
     assert_eq!(metadata().await["outputs"][0]["name"], "new");
 }
 
+fn takes_pushes(row: &MemberRow) -> bool {
+    row.member.as_ref().is_some_and(|member| member.shared.is_some())
+}
+
 #[tokio::test]
 async fn a_baseline_that_waits_for_its_first_request_gets_a_canary_too() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     cluster.start_all([Plan::up("press").set("node.share", true).set("node.on_demand", true)]).await;
     let waits = |row: &MemberRow| row.member.iter().flat_map(|it| &it.models).any(|it| it.takes_requests());
     cluster.sees("press", "press", "offers the model", waits).await;
+    cluster.sees("press", "press", "takes pushes", takes_pushes).await;
     let file = put(&cluster.path("laptop/add.onnx"), &retrained(ADD, 2));
     run(&cluster, "press", &["models", "push", &file, "--canary", "1"]).await;
     serves(&cluster, "press", "add", &[1, 2]).await;
@@ -130,6 +135,9 @@ async fn a_canary_that_would_take_over_at_once_is_rejected() {
         row.member.iter().flat_map(|it| &it.models).filter(|it| it.takes_requests()).count() == 2
     };
     cluster.sees("press", "press", "offers both models", has_both).await;
+    for name in ["press", "weld"] {
+        cluster.sees("press", name, "takes pushes", takes_pushes).await;
+    }
     put(&cluster.path("laptop/add/model.onnx"), &retrained(ADD, 2));
     put(&cluster.path("laptop/add/model.toml"), b"place = 'line=4'");
     let folder = cluster.path("laptop/add");
