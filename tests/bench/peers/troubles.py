@@ -41,7 +41,9 @@ def write_model(folder: Path, ms: float, *, is_small: bool, sickness: str | None
         names = [it if isinstance(it, str) else f"c{len(nodes)}.{at}" for at, it in enumerate(inputs)]
         for name, value in zip(names, inputs, strict=True):
             if not isinstance(value, str):
-                constants.append(numpy_helper.from_array(np.array(value, "int64" if isinstance(value, list) else "float32"), name))
+                constants.append(
+                    numpy_helper.from_array(np.array(value, "int64" if isinstance(value, list) else "float32"), name)
+                )
         nodes.append(helper.make_node(operator, names, [f"v{len(nodes)}"], **attributes))
         return nodes[-1].output[0]
 
@@ -57,7 +59,8 @@ def write_model(folder: Path, ms: float, *, is_small: bool, sickness: str | None
         elements = apply("Cast", apply("Add", apply("Mul", needs_memory, LARGE_ELEMENTS), 1), to=TensorProto.INT64)
         wait = apply("ReduceMax", apply("Expand", wait, elements))
     nodes.append(helper.make_node("Acosh", [apply("Acosh", apply("Acosh", wait))], ["y"]))
-    takes, gives = (helper.make_tensor_value_info(name, TensorProto.FLOAT, shape) for name, shape in [("x", ["n"]), ("y", [1])])
+    takes = helper.make_tensor_value_info("x", TensorProto.FLOAT, ["n"])
+    gives = helper.make_tensor_value_info("y", TensorProto.FLOAT, [1])
     graph = helper.make_graph(nodes, "sleep", [takes], [gives], constants)
     (folder / "1").mkdir(parents=True)
     onnx.save(helper.make_model(graph, ir_version=8, opset_imports=[helper.make_opsetid("", 13)]), folder / "1/model.onnx")
@@ -88,8 +91,14 @@ class TroubledCluster(ProcessGroup[Member]):
             for number in range(0 if index else min(self.plan["unused_models"], 300)):
                 shutil.copytree(ROOT / "models/repository/add/1", models / f"idle{number}/1")
                 (models / f"idle{number}/model.toml").write_text("[instances]\ncount = 1\n")
-            settings = {"LD_PRELOAD": str(self.library), "LINESIDE__NODE__SHARE": "false", "LINESIDE__NODE__SESSIONS": str(node["cores"])}
-            self.add(f"node{index}", "node", settings | ({"LINESIDE__NODE__RUN_MEMORY_MAX": "64MiB"} if node["small"] else {}), models)
+            settings = {
+                "LD_PRELOAD": str(self.library),
+                "LINESIDE__NODE__SHARE": "false",
+                "LINESIDE__NODE__SESSIONS": str(node["cores"]),
+            }
+            self.add(
+                f"node{index}", "node", settings | ({"LINESIDE__NODE__RUN_MEMORY_MAX": "64MiB"} if node["small"] else {}), models
+            )
         self.wait_until(self.is_complete, 300)
 
     def kill(self) -> None:
@@ -139,7 +148,9 @@ def main() -> None:
     for plan in [json.loads(line) for line in sys.stdin]:
         with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
             library = Path(directory, "sleep.so")
-            subprocess.run(["cc", "-shared", "-fPIC", "-fno-builtin", "-o", library, "-xc", "-"], input=SLEEP, text=True, check=True)
+            subprocess.run(
+                ["cc", "-shared", "-fPIC", "-fno-builtin", "-o", library, "-xc", "-"], input=SLEEP, text=True, check=True
+            )
             clusters = [TroubledCluster(Path(directory, str(at)), build, library, plan) for at, build in enumerate(builds)]
             for cluster in clusters:
                 stack.callback(cluster.kill)
@@ -148,7 +159,7 @@ def main() -> None:
         served = [(one, two) for one, two in zip(own, other, strict=True) if one and two]
         ratio = sum(one for one, _ in served) / sum(two for _, two in served)
         print(
-            f"seed {plan['seed']}: of {len(own)} requests {own.count(None)} are lost, and {other.count(None)} by the other build; "
+            f"seed {plan['seed']}: of {len(own)} requests, {own.count(None)} are lost and {other.count(None)} by the other; "
             f"mean time / the other build's {ratio:.2f}",
             flush=True,
         )
