@@ -156,9 +156,9 @@ fn troubled_random_clusters_do_no_worse_than_with_least_connections() {
     assert!(worse.len() * 100 <= compared.len(), "{worse:?}");
 }
 
-/// Prints ten of those clusters that one computer can run as real processes.
+/// Prints ten of those clusters that one computer can run as real processes, for `just bench troubles`.
 #[test]
-#[ignore = "input of tests/bench/peers/troubles.py"]
+#[ignore = "a measurement"]
 fn print_small_troubled_clusters() {
     let is_small = |Troubled { cluster, timeout, .. }: &Troubled| {
         cluster.machines.len() <= 6
