@@ -45,11 +45,15 @@ impl Entry {
         self.peer.is_excluded(now) || position.is_some_and(|at| self.replicas[at].is_excluded(now))
     }
 
-    /// Returns the health to show for the peer: its own, unless all its models are ejected.
+    /// Returns the health to show for the peer: its own, unless all its models are ejected for longer.
     pub(super) fn overall_health(&self) -> &Health {
         let models = self.replicas.iter().map(|replica| &replica.health);
-        let is_theirs = !self.peer.health.is_on_probation() && models.clone().all(Health::is_on_probation);
-        models.filter(|_| is_theirs).min_by_key(|health| health.ejected_until()).unwrap_or(&self.peer.health)
+        let are_ejected = models.clone().all(Health::is_on_probation);
+        let first_back = models.filter(|_| are_ejected).min_by_key(|health| health.ejected_until());
+        let own = &self.peer.health;
+        first_back
+            .filter(|it| !own.is_on_probation() || own.ejected_until() < it.ejected_until())
+            .unwrap_or(own)
     }
 
     /// Returns a replica's sessions, or the node's slots if those are unknown.

@@ -238,7 +238,10 @@ impl Peer {
     /// Records that a call ended with a response of any kind.
     pub(super) fn on_response(&self, now: u64) {
         self.calls_ended.fetch_add(1, Relaxed);
-        self.heard_at.fetch_max(now, Relaxed);
+        // The first response ends a stall.
+        if self.heard_at.fetch_max(now, Relaxed) < self.stalled_at() {
+            self.full_until.store(0, Relaxed);
+        }
     }
 
     /// Records a busy response. The peer counts as full until `until`.
