@@ -13,8 +13,6 @@ pub struct Counters {
     pub mdns_foreign: u64,
     /// mDNS records that are malformed, inconsistent or without an on-link address.
     pub mdns_invalid: u64,
-    /// Restarts of the mDNS subscription after the daemon closed it.
-    pub mdns_rebrowsed: u64,
     /// Hints (addresses from mDNS) dropped because there were too many.
     pub hints_refused: u64,
     /// Dials that reached a peer.

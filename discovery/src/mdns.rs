@@ -14,9 +14,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::hint::{self, HintKind, Network, SERVICE, ServiceRecord};
 
-/// Delay before subscribing again. The daemon closes a subscription whose reader falls behind, as in a flood.
-const BROWSE_RETRY_DELAY: Duration = Duration::from_secs(1);
-
 /// Delay before restarting a failed daemon.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
 
@@ -49,8 +46,6 @@ pub(crate) enum MdnsEvent {
     Foreign(Option<(NodeId, SocketAddr)>),
     /// A record that is malformed, inconsistent or without an on-link address.
     Invalid,
-    /// The daemon closed the subscription, and it was reopened.
-    BrowseRestarted,
     /// The daemon failed to start or stopped.
     Failed,
 }
@@ -58,8 +53,7 @@ pub(crate) enum MdnsEvent {
 /// A running daemon and its channels.
 struct Daemon {
     daemon: ServiceDaemon,
-    events: Option<Receiver<ServiceEvent>>,
-    browse_at: Instant,
+    events: Receiver<ServiceEvent>,
     monitor: Option<Receiver<DaemonEvent>>,
 }
 
@@ -125,8 +119,10 @@ impl Mdns {
                     }
                     // The daemon announces a service only on the interfaces that existed at its registration.
                     BrowseResult::NewInterface => self.register(),
-                    BrowseResult::BrowseRestarted => return MdnsEvent::BrowseRestarted,
-                    BrowseResult::Failed(error) => self.state = State::Failed(error.to_string()),
+                    BrowseResult::Flooded => {
+                        let reason = "too many mDNS records arrived; discovery restarts shortly";
+                        self.state = State::Failed(reason.to_owned());
+                    }
                 },
                 State::Failed(reason) => {
                     let reason = std::mem::take(reason);
@@ -204,10 +200,7 @@ impl Mdns {
         let monitor = daemon.monitor()?;
         daemon.register(self.service()?)?;
         let events = daemon.browse(SERVICE)?;
-        let browse_at = Instant::now();
-        let events = Some(events);
-        let monitor = Some(monitor);
-        Ok(Daemon { daemon, events, browse_at, monitor })
+        Ok(Daemon { daemon, events, monitor: Some(monitor) })
     }
 
     /// Builds our service record. On each interface, the daemon announces only the addresses of that network.
@@ -296,25 +289,13 @@ impl Mdns {
 enum BrowseResult {
     Event(ServiceEvent),
     NewInterface,
-    BrowseRestarted,
-    Failed(Error),
+    /// The daemon holds so many records that it hides new members, for up to 75 minutes. Any host can cause that.
+    Flooded,
 }
 
 impl Daemon {
     async fn next(&mut self) -> BrowseResult {
         loop {
-            let Some(events) = &self.events else {
-                sleep_until(self.browse_at).await;
-                match self.daemon.browse(SERVICE) {
-                    Ok(events) => self.events = Some(events),
-                    Err(Error::Again) => {
-                        self.browse_at = Instant::now() + BROWSE_RETRY_DELAY;
-                        continue;
-                    }
-                    Err(error) => return BrowseResult::Failed(error),
-                }
-                return BrowseResult::BrowseRestarted;
-            };
             let monitor = async {
                 match &self.monitor {
                     Some(monitor) => monitor.recv_async().await,
@@ -322,18 +303,11 @@ impl Daemon {
                 }
             };
             tokio::select! {
-                event = events.recv_async() => match event {
-                    // Any host can fill the cache, which then hides new members for up to 75 minutes.
-                    Ok(ServiceEvent::CacheFull(_)) => {
-                        let text = "too many mDNS records are held; discovery restarts shortly";
-                        return BrowseResult::Failed(Error::Msg(text.to_owned()));
-                    }
-                    Ok(event) => return BrowseResult::Event(event),
-                    Err(_) => {
-                        self.events = None;
-                        let jitter = rand::random_range(1.0..1.5);
-                        self.browse_at = Instant::now() + BROWSE_RETRY_DELAY.mul_f64(jitter);
-                    }
+                event = self.events.recv_async() => return match event {
+                    // The daemon closes a subscription with 1,000 unread events. Subscribing again would not help: it
+                    // replays the cache, and overflows in the same way.
+                    Ok(ServiceEvent::CacheFull(_)) | Err(_) => BrowseResult::Flooded,
+                    Ok(event) => BrowseResult::Event(event),
                 },
                 event = monitor => match event {
                     Ok(DaemonEvent::IpAdd(_)) => return BrowseResult::NewInterface,
@@ -370,3 +344,6 @@ fn network_of(address: &if_addrs::IfAddr) -> Network {
         if_addrs::IfAddr::V6(v6) => Network { ip: v6.ip.into(), prefix: v6.prefixlen },
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,6 @@
 //! Members that find each other by real mDNS, on the loopback interface.
 
-use std::{net::UdpSocket, time::Duration};
+use std::time::Duration;
 
 use lineside_discovery::{MdnsState, Standing};
 use lineside_wire::ClusterId;
@@ -94,39 +94,4 @@ async fn members_meet_by_mdns_and_leave_within_seconds() {
         member.leave().await;
         assert!(begin.elapsed() < Duration::from_millis(2500), "{:?}", begin.elapsed());
     }
-}
-
-/// A response with the PTR records of 40 instances that do not exist.
-fn invented_instances(packet: u32) -> Vec<u8> {
-    const SERVICE: &[u8] = b"\x09_lineside\x04_udp\x05local\0";
-    // The compressed form of the first name in a packet.
-    const POINTER: &[u8] = b"\xc0\x0c";
-    let mut bytes = b"\0\0\x84\0\0\0\0\x28\0\0\0\0".to_vec();
-    for record in 0..40 {
-        bytes.extend(if record == 0 { SERVICE } else { POINTER });
-        // PTR, IN, a TTL of an hour, 11 bytes of data, and a label of 8.
-        bytes.extend(b"\0\x0c\0\x01\0\0\x0e\x10\0\x0b\x08");
-        bytes.extend(format!("{packet:06}{record:02}").bytes());
-        bytes.extend(POINTER);
-    }
-    bytes
-}
-
-#[tokio::test]
-#[ignore = "needs a network of its own"]
-async fn a_daemon_whose_cache_is_flooded_is_stopped() {
-    let fixture = TestCluster::new();
-    let member = fixture.start(71, Start { cluster: Some(ClusterId::from_bytes([0x71; 16])), ..BY_MDNS });
-    member.counts("multicast works", |counters| counters.mdns == MdnsState::Working).await;
-    // From this address, multicast stays on the loopback interface.
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut pace = tokio::time::interval(Duration::from_millis(10));
-    for packet in 0..6000 {
-        if member.discovery.counters().mdns == MdnsState::Failed {
-            return;
-        }
-        socket.send_to(&invented_instances(packet), "224.0.0.251:5353").unwrap();
-        pace.tick().await;
-    }
-    panic!("the daemon goes on with a full cache");
 }

@@ -137,7 +137,7 @@ impl Driver {
 
     fn on_mdns_event(&mut self, event: MdnsEvent, now: Instant) {
         // Any record, even an invalid one, shows that multicast works.
-        self.mdns_received |= !matches!(event, MdnsEvent::BrowseRestarted | MdnsEvent::Failed);
+        self.mdns_received = event != MdnsEvent::Failed;
         match event {
             MdnsEvent::Hint { node, addresses } => {
                 if self.schedule.set_hint(node, &addresses, now) {
@@ -182,8 +182,7 @@ impl Driver {
                     );
                 }
             }
-            MdnsEvent::BrowseRestarted => self.counters.mdns_rebrowsed += 1,
-            MdnsEvent::Failed => self.mdns_received = false,
+            MdnsEvent::Failed => {}
         }
     }
 
