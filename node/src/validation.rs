@@ -33,8 +33,8 @@ pub use lineside_node_runtime::validation::ValidationConfig;
 /// Maximum request size, chosen for a grammar. A request to validate a model has only a few paths.
 const REQUEST_BYTES_MAX: u64 = 512 << 10;
 
-/// Lowers the child's priority below that of serving threads.
-const NICENESS: i32 = 10;
+/// What a child of the loader's thread lacks to be background work.
+const NICENESS: i32 = lineside_disk::cpu::BACKGROUND_NICENESS - lineside_node_runtime::threads::NICENESS;
 
 /// The stack size of the validation thread. It is smaller than a node's, whose own frames lie below the engine's. The
 /// main thread would have four times as much, and accept models that overflow on a node.

@@ -172,7 +172,7 @@ class Guest(Process):
             elapsed = time.monotonic() - began
             assert elapsed < PATIENCE_S, f"{self.name}: {command} has not ended after {PATIENCE_S} s"
             # A power cut is to follow the end of a command closely. But each call costs the guest CPU time, and steady
-            # polling would starve a backup, which has the lowest priority.
+            # polling would slow a backup, which has a low priority.
             time.sleep(min(0.1 + elapsed / 10, 3))
         stdout, stderr = (base64.b64decode(status.get(name, "")).decode(errors="replace") for name in ["out-data", "err-data"])
         return subprocess.CompletedProcess(command, status.get("exitcode", -status.get("signal", 0)), stdout, stderr)

@@ -9,8 +9,6 @@ from checklist import ADDRESSES, HOME, MEMBERS, PAGE, camera, follow
 from guest import PACKAGE, RELEASED_PACKAGE, Guest
 
 (UFW_RULES,) = re.findall(r"^```sh\n(ufw .*?)^```$", PAGE.read_text(), re.M | re.S)
-# keepalived's check and the standby's heartbeats leave an emulated core little time for a validation run.
-PATIENT = "[Service]\nEnvironment=LINESIDE__NODE__TRIAL_TIME_MAX=10m\n"
 # All that the checklist has set up still works. The last command needs the key, the CA, the address and the camera.
 IS_IN_PRODUCTION = """
 ```console
@@ -46,11 +44,9 @@ def identities(machine):
 
 @pytest.mark.parametrize("package", [PACKAGE, RELEASED_PACKAGE], ids=["current", "upgraded"])
 def test_the_line_survives_a_pulled_plug_and_a_reboot(package, network, tmp_path):
-    # On a slow host, the station and keepalived saturate one emulated core, which starves a backup at the lowest priority.
-    with Guest(tmp_path, "press", f"10.0.0.{ADDRESSES['press']}", network.switch, cores=2) as press, camera(network.switch):
+    with Guest(tmp_path, "press", f"10.0.0.{ADDRESSES['press']}", network.switch) as press, camera(network.switch):
         machines = {"press": press} | {name: network.machine(name, ADDRESSES[name]) for name in ["weld", "hq"]}
         press.run(f"ufw --force enable\n{UFW_RULES}")
-        press.write("/etc/systemd/system/lineside.service.d/patient.conf", PATIENT)
         copy_package(package, press, machines["weld"])
         follow(PAGE.read_text(), machines)
         before = identities(press)

@@ -19,6 +19,7 @@
 //! is in the module `system`. On Windows, a mode without bits for other users becomes an ACL that names only this user.
 
 pub mod cgroup;
+pub mod cpu;
 pub mod cut;
 mod owner;
 mod private;

@@ -64,7 +64,7 @@ fn submit(work: Work) -> Result<(), Work> {
 fn start() -> Option<SyncSender<Work>> {
     let (sender, receiver) = sync_channel(QUEUE_MAX);
     let receiver = Arc::new(Mutex::new(receiver));
-    let count = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let count = lineside_disk::cpu::cores().get().min(THREADS_MAX);
     let started = (0..count).filter(|number| {
         let receiver = Arc::clone(&receiver);
         let name = format!("lineside-json-{number}");

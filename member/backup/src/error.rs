@@ -49,11 +49,8 @@ pub enum BackupError {
     /// Another backup has the data directory or the destination.
     #[error("another backup is running")]
     Busy,
-    /// No read or write ended for so long. A backup has the lowest priority, so it may also have had no CPU time.
-    #[error(
-        "no progress for {} s: either a disk or the mount has not responded, or other programs take all CPU time",
-        .0.as_secs()
-    )]
+    /// No read or write ended for so long, and not for lack of CPU time.
+    #[error("no progress for {} s: a disk or the mount has not responded", .0.as_secs())]
     Hung(Duration),
     /// The system refused.
     #[error("{}: {error}", path.display())]

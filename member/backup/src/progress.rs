@@ -74,10 +74,12 @@ pub fn watch<T: Send + 'static>(
         let _running = running;
         work(progress)
     });
-    let (mut steps, mut stall) = (0, Duration::ZERO);
+    let (mut steps, mut waited, mut stall) = (0, Duration::ZERO, Duration::ZERO);
     while ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
         let before = std::mem::replace(&mut steps, counters.steps.load(Ordering::Relaxed));
-        stall = if steps == before { stall + TICK } else { Duration::ZERO };
+        let waited_before = std::mem::replace(&mut waited, lineside_disk::cpu::wait_time(std::process::id()));
+        let is_starved = waited_before + TICK / 4 < waited;
+        stall = if steps == before && !is_starved { stall + TICK } else { Duration::ZERO };
         if stall == ABANDON_AFTER {
             return Err(BackupError::Hung(stall));
         }

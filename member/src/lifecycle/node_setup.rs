@@ -37,11 +37,10 @@ pub(crate) fn start_node(
         )?;
     }
     lineside_node::remove_stale_snapshots(config.model_cache().as_deref());
-    let cores = || std::thread::available_parallelism().unwrap_or(std::num::NonZeroUsize::MIN);
     let count = |number: std::num::NonZeroU32| number.try_into().unwrap_or(std::num::NonZeroUsize::MAX);
     let settings = NodeConfig {
         models: config.models_dir(),
-        sessions: config.node.sessions.map_or_else(cores, count),
+        sessions: config.node.sessions.map_or_else(lineside_disk::cpu::cores, count),
         queue_max: count(config.node.queue_max),
         adaptive: config.node.adaptive,
         library: library.path,

@@ -71,14 +71,15 @@ impl Subprocess {
             .map(ProcessLog)
     }
 
-    /// Waits for the process to exit. After `time_max`, kills it and returns `None`.
+    /// Waits for the process to exit. After `time_max`, not counting its wait for a core, kills it and returns `None`.
     pub fn end_within(&mut self, time_max: Duration) -> io::Result<Option<ExitStatus>> {
         let started_at = Instant::now();
         loop {
             if let Some(status) = self.0.try_wait()? {
                 return Ok(Some(status));
             }
-            if time_max <= started_at.elapsed() {
+            let is_late = |waited| time_max <= started_at.elapsed().saturating_sub(waited);
+            if is_late(Duration::ZERO) && is_late(lineside_disk::cpu::wait_time(self.0.id())) {
                 self.kill();
                 return Ok(None);
             }

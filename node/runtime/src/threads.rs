@@ -1,17 +1,12 @@
 //! The cores and the scheduling priority of inference threads.
 
-use std::{num::NonZeroUsize, thread};
+use std::num::NonZeroUsize;
 
-use tracing::debug;
+pub use lineside_disk::cpu::cores;
 
-/// The nice value of inference threads. They yield to the network and gossip threads, so that a node which computes on
+/// How much nicer than the process inference threads are. They yield to the network and gossip threads, so that a node which computes on
 /// every core is not declared dead.
 pub const NICENESS: i32 = 5;
-
-/// Returns the logical cores that this process may use, within its affinity mask and its cgroup's quota.
-pub fn cores() -> NonZeroUsize {
-    thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
-}
 
 /// Like [`cores`], but counts a core's hardware threads once: they share its vector units, so one run gains nothing
 /// from them.
@@ -30,11 +25,7 @@ pub fn physical_cores() -> NonZeroUsize {
     cores()
 }
 
-/// Lowers the calling thread's priority permanently. If that is not permitted, the priority is unchanged.
+/// Lowers the calling thread's priority permanently.
 pub fn yield_to_the_network() {
-    // On Linux this affects only the calling thread. Elsewhere it would slow down the whole process.
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        debug!(%error, "cannot lower the priority of inference threads");
-    }
+    lineside_disk::cpu::lower_priority(NICENESS);
 }

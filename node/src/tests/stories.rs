@@ -326,9 +326,8 @@ async fn the_end_of_a_node_waits_for_its_threads() {
 async fn a_session_runs_on_its_own_thread_and_yields_to_the_network() {
     let workshop = Workshop::with(&[("saw.onnx", "echo")]);
     let _fixture = start_node(&workshop, 1, 9).await;
-    // Under `nice`, a thread inherits a higher value, which only a privileged process can lower.
     let inherited = rustix::process::getpriority_process(None).unwrap();
-    let is_expected = |nice: &str| [5, inherited.max(5)].contains(&nice.parse::<i32>().unwrap());
+    let is_expected = |nice: &str| nice.parse() == Ok((inherited + 5).min(19));
     let is_nice = |task: std::path::PathBuf| {
         let stat = std::fs::read_to_string(task.join("stat")).unwrap_or_default();
         let Some((head, fields)) = stat.rsplit_once(") ") else { return false };

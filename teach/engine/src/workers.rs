@@ -13,9 +13,9 @@ use crate::{Error, Progress};
 /// Most threads: each holds the backbone and a decoded image.
 const THREADS_MAX: usize = 4;
 
-/// Gives this thread, and those that it starts, the lowest priority: the line's own inspections may run on this machine.
+/// Gives this thread, and those that it starts, a low priority: the line's own inspections may run on this machine.
 pub fn lower_priority() {
-    let _allowed_everywhere = rustix::process::setpriority_process(None, 19);
+    lineside_disk::cpu::lower_priority(lineside_disk::cpu::BACKGROUND_NICENESS);
 }
 
 /// Calls `work` for each index below `count`, and returns the results in that order. Each thread has the state that `start`
@@ -26,7 +26,7 @@ pub(crate) fn for_each<S, T: Send>(
     start: impl Fn() -> Result<S, Error> + Sync,
     work: impl Fn(&mut S, usize) -> Result<T, Error> + Sync,
 ) -> Result<Vec<T>, Error> {
-    let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let threads = lineside_disk::cpu::cores().get().min(THREADS_MAX);
     let (next, start, work) = (&AtomicUsize::new(0), &start, &work);
     thread::scope(|scope| {
         let (sender, receiver) = mpsc::sync_channel(threads);

@@ -14,7 +14,7 @@ use lineside_backup::{
 };
 use lineside_certs::{IDENTITY_DIRECTORY, Identity};
 use lineside_wire::wall_clock;
-use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::{
     DestinationArgs,
@@ -57,8 +57,8 @@ impl CreateArgs {
         if self.for_member {
             let _always_permitted = set_parent_process_death_signal(Some(Signal::KILL));
         }
-        // Lowest priority: the line's inspections may run on this machine.
-        let _always_permitted = setpriority_process(None, 19);
+        // The line's inspections may run on this machine.
+        lineside_disk::cpu::lower_priority(lineside_disk::cpu::BACKGROUND_NICENESS);
         let source = args.settings.clone().config_source(Vec::new());
         let config = source.settings()?.base.config;
         let (directory, data_dir) = (args.directory(&config)?, config.data_dir());

@@ -44,8 +44,8 @@ pub(super) struct DrillArgs {
 impl DrillArgs {
     pub(super) fn run(self) -> Outcome {
         let Self { destination: args, backup, work_dir } = self;
-        // Lowest priority: the line's inspections may run on this machine.
-        let _always_permitted = rustix::process::setpriority_process(None, 19);
+        // The line's inspections may run on this machine.
+        lineside_disk::cpu::lower_priority(lineside_disk::cpu::BACKGROUND_NICENESS);
         let config = args.settings.clone().load(Vec::new())?.config;
         let (directory, passphrase) =
             (args.directory(&config)?, passphrase(args.passphrase_file.as_deref(), &config, || false)?);
