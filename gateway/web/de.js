@@ -317,7 +317,7 @@ export default {
   unreachable: (names) => `Keine Antwort von ${names}: Dort aufgezeichnete Teile fehlen.`,
   withoutImage: "Ohne Bild",
   noImage: "Kein Bild",
-  noImageWhy: { not_sent: "Es gab keines zu prüfen.", not_sampled: "Nur ein Teil der OK-Bilder wird aufbewahrt.", disk_slow: "Der Datenträger war zu langsam.", disk_full: "Der Datenträger war voll.", disk_error: "Der Datenträger meldete einen Fehler.", too_large: "Es war zu groß." },
+  noImageWhy: { not_sent: "Es gab keines zu prüfen.", not_sampled: "Nur ein Teil der OK-Bilder wird aufbewahrt.", disk_slow: "Der Datenträger war zu langsam.", disk_full: "Der Platz für Bilder war voll.", disk_error: "Der Datenträger meldete einen Fehler.", too_large: "Es war zu groß." },
   noPreview: "Der Browser kann dieses Format nicht zeigen",
   why: "Grund",
   unsureWhy: "Das Modell war sich seiner Vorhersage nicht sicher genug.",

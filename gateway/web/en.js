@@ -349,7 +349,7 @@ const en = {
   unreachable: (/** @type {string} */ names) => `No response from ${names}: parts recorded there are missing.`,
   withoutImage: "Without an image",
   noImage: "No image",
-  noImageWhy: byName({ not_sent: "There was none to inspect.", not_sampled: "Only a share of the OK images is kept.", disk_slow: "The disk was too slow.", disk_full: "The disk was full.", disk_error: "The disk failed.", too_large: "It was too large." }),
+  noImageWhy: byName({ not_sent: "There was none to inspect.", not_sampled: "Only a share of the OK images is kept.", disk_slow: "The disk was too slow.", disk_full: "The space for images was full.", disk_error: "The disk failed.", too_large: "It was too large." }),
   noPreview: "The browser cannot show this format",
   why: "Why",
   unsureWhy: "The model was not sure enough of its prediction.",

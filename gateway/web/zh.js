@@ -313,7 +313,7 @@ export default {
   unreachable: (names) => `${names} 无响应：缺少在那里记录的零件。`,
   withoutImage: "未保留图片",
   noImage: "无图片",
-  noImageWhy: { not_sent: "没有可检测的图片。", not_sampled: "只保留一部分 OK 图片。", disk_slow: "磁盘太慢。", disk_full: "磁盘已满。", disk_error: "磁盘出错。", too_large: "图片太大。" },
+  noImageWhy: { not_sent: "没有可检测的图片。", not_sampled: "只保留一部分 OK 图片。", disk_slow: "磁盘太慢。", disk_full: "图片存储空间已满。", disk_error: "磁盘出错。", too_large: "图片太大。" },
   noPreview: "浏览器无法显示此格式",
   why: "原因",
   unsureWhy: "模型对其预测不够确定。",

@@ -4,10 +4,14 @@
 //! disk has room, the *ceiling* follows the footprint up. Then it stays, however full other files make the disk, so
 //! that a record displaces no more than its own size.
 
+use lineside_disk::Space;
+
 /// The most room that deletions leave to later images. It holds the largest image.
 const CREDIT_BYTES_MAX: u64 = 64 << 20;
 /// Rows may exceed the ceiling by this much, so that a single row does not cost a whole image.
 const OVERDRAFT_BYTES_MAX: u64 = 4 << 20;
+/// The most that may be deleted before the file system shows it as free.
+const UNFREED_BYTES_MAX: u64 = 64 << 20;
 
 /// The largest footprint that the disk has allowed.
 #[derive(Debug)]
@@ -44,6 +48,33 @@ impl Ceiling {
     /// Returns the bytes of images that must give way to rows.
     pub(crate) fn overdraft(&self, footprint: u64) -> u64 {
         Some(footprint.saturating_sub(self.0)).filter(|bytes| *bytes >= OVERDRAFT_BYTES_MAX).unwrap_or(0)
+    }
+}
+
+/// The bytes of deleted images that the file system has not given back.
+#[derive(Debug, Default)]
+pub(crate) struct Unfreed {
+    bytes: u64,
+    /// The last sum of the free space and the stored images. Only others change it, and deletions that free nothing.
+    observed: u64,
+}
+
+impl Unfreed {
+    /// Records a deletion, during which the free space rose by `freed`. Others may have written a little meanwhile.
+    pub(crate) const fn on_deletion(&mut self, deleted: u64, freed: u64) {
+        if freed < deleted / 2 {
+            self.bytes += deleted - freed;
+        }
+    }
+
+    pub(crate) const fn observe(&mut self, free_and_stored: u64) {
+        self.bytes = self.bytes.saturating_sub(free_and_stored.saturating_sub(self.observed));
+        self.observed = free_and_stored;
+    }
+
+    /// Returns whether further deletions would be in vain. New images have taken that much from jobs and models.
+    pub(crate) fn is_excessive(&self, space: Space) -> bool {
+        UNFREED_BYTES_MAX.min(space.available() / 8) < self.bytes
     }
 }
 

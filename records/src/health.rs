@@ -40,7 +40,7 @@ pub struct Health {
     pub problem: Option<String>,
 }
 
-/// How the disk limits the store.
+/// How the disk and `bytes_max` limit the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
@@ -48,10 +48,12 @@ pub struct Retention {
     pub capacity: u64,
     /// Stored images that newer records have replaced since the start.
     pub images_replaced: u64,
-    /// The age of the OK image that was replaced last. `None` while the disk has room.
+    /// The age of the OK image that was replaced last. `None` while there is room.
     pub ok_images_kept: Option<Duration>,
     /// The same for all other images.
     pub other_images_kept: Option<Duration>,
+    /// The age at which records are deleted, or will be within a week, because they fill `bytes_max` without any image.
+    pub rows_kept: Option<Duration>,
 }
 
 /// What a problem costs. The worst one is shown.
@@ -124,7 +126,10 @@ impl Monitor {
         let why = match reason {
             NoImage::NotSent | NoImage::NotSampled => return,
             NoImage::DiskSlow => "the disk is too slow; lower `records.ok_image_share`, or use a faster disk",
-            NoImage::DiskFull => "the disk is full, and no stored image can make room; free some space",
+            NoImage::DiskFull => {
+                "the disk or `records.bytes_max` is full, and deleting images makes no room; free some space, delete \
+                 the file system's snapshots, or raise the limit"
+            }
             NoImage::DiskError => "they cannot be written; check the disk and the directory's permissions",
             NoImage::TooLarge => "one is larger than 64 MiB or an eighth of `records.bytes_max`",
         };

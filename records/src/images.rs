@@ -63,6 +63,11 @@ impl Images {
         lineside_disk::Space::of(&self.root)
     }
 
+    /// Has the file system commit, which is when Btrfs frees the blocks of deleted files.
+    pub(crate) fn sync_file_system(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(File::open(&self.root)?)?)
+    }
+
     /// Writes a file, and has the kernel begin to store it. See [`Unsynced::sync`] and [`Self::sync_names`].
     pub(crate) fn write(&self, sequence: u64, info: &ImageInfo, image: &[u8]) -> io::Result<Unsynced> {
         let directory = self.directory(sequence / RECORDS_PER_DIRECTORY);
@@ -96,16 +101,17 @@ impl Images {
         unless_missing(fs::remove_file(self.path(sequence, info)))
     }
 
-    /// Removes the files of all records but these. Names that the store does not use are left alone.
-    pub(crate) fn retain(&self, kept: &Range<u64>) -> io::Result<()> {
+    /// Removes the files of all records but the kept ones. A directory within `unread` is not read, and names that the
+    /// store does not use are left alone.
+    pub(crate) fn retain(&self, unread: &Range<u64>, is_kept: impl Fn(&u64) -> bool) -> io::Result<()> {
         for (number, directory) in numbered(&self.root)? {
             let first = number.saturating_mul(RECORDS_PER_DIRECTORY);
             let last = first.saturating_add(RECORDS_PER_DIRECTORY - 1);
-            if (kept.contains(&first) && kept.contains(&last)) || !directory.is_dir() {
+            if (unread.contains(&first) && unread.contains(&last)) || !directory.is_dir() {
                 continue;
             }
             for (sequence, file) in numbered(&directory)? {
-                if !kept.contains(&sequence) {
+                if !is_kept(&sequence) {
                     unless_missing(fs::remove_file(file))?;
                 }
             }

@@ -215,7 +215,7 @@ pub enum NoImage {
     NotSampled,
     /// Too much was waiting for the disk.
     DiskSlow,
-    /// The disk had no room for it, or a newer record has replaced it there.
+    /// The disk or `bytes_max` had no room for it, or a newer record has replaced it.
     DiskFull,
     /// The disk failed.
     DiskError,

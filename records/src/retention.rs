@@ -36,6 +36,15 @@ impl StoreClock {
     }
 }
 
+/// Returns how long rows will be kept, if they alone fill `limit` within a week and before `days_max`. They have
+/// grown to `bytes` in `age_ms`.
+pub(crate) fn rows_kept(bytes: u64, limit: u64, age_ms: u64, days_max: u32) -> Option<Duration> {
+    // The first few rows show no rate.
+    let kept_ms = (bytes >= limit / 16).then(|| (age_ms as f64 * limit as f64 / bytes as f64) as u64)?;
+    (kept_ms < (u64::from(days_max) * DAY_MS).min(age_ms + 7 * DAY_MS))
+        .then(|| Duration::from_millis(kept_ms))
+}
+
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -52,6 +61,15 @@ mod tests {
         let day =
             |wall_day| StoreClock::resume(LAST, 30, wall_day * DAY_MS, now).read(0, now).store_ms / DAY_MS;
         assert_eq!([20_002, 47_000, 0].map(day), [102, 115, 100]);
+    }
+
+    #[test]
+    fn rows_that_will_fill_the_limit_before_their_age_are_announced_a_week_ahead() {
+        let days = |percent_a_day: u64, day: u64| {
+            rows_kept(percent_a_day * day, 100, day * DAY_MS, 30).map(|kept| kept.as_secs() / 86_400)
+        };
+        assert_eq!([1, 13, 14, 20].map(|day| days(5, day)), [None, None, Some(20), Some(20)]);
+        assert_eq!((days(50, 1), days(3, 29)), (Some(2), None));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::{
     Correction, ImageInfo, InspectionRecord, NoImage, RecordId, StoreError,
     database::{Database, DatabaseError, Row, Usage},
-    growth::Ceiling,
+    growth::{Ceiling, Unfreed},
     health::{Severity, lock},
     images::{Unsynced, size_on_disk},
     queue::Entry,
@@ -56,6 +56,9 @@ pub(crate) struct Writer {
     database: Database,
     usage: Usage,
     ceiling: Ceiling,
+    unfreed: Unfreed,
+    /// When the whole file system was last synced.
+    synced_at: Option<Instant>,
     clock: StoreClock,
     /// A batch whose commit failed. It is tried again, and newer records wait in the queue.
     pending: Vec<Row>,
@@ -68,10 +71,12 @@ impl Writer {
     pub(crate) fn new(shared: Arc<Shared>, database: Database, usage: Usage) -> Self {
         let days_max = lock(&shared.queue).settings.days_max;
         let clock = StoreClock::resume(usage.saved, days_max, wall_ms(), Instant::now());
-        let writer = Self {
+        let mut writer = Self {
             shared,
             database,
             ceiling: Ceiling::new(usage.footprint()),
+            unfreed: Unfreed::default(),
+            synced_at: None,
             usage,
             clock,
             pending: Vec::new(),
@@ -84,6 +89,10 @@ impl Writer {
     }
 
     pub(crate) fn run(mut self, commands: &Receiver<Command>) {
+        // A crash may have come between an eviction and the removal of its files. `remove_orphans` reports disk errors.
+        if let Some(stored) = self.check(self.database.image_sequences()) {
+            drop(self.shared.images.retain(&(0..0), |sequence| stored.binary_search(sequence).is_ok()));
+        }
         let mut wait = Duration::ZERO;
         let closed = loop {
             match commands.recv_timeout(wait) {
@@ -125,10 +134,10 @@ impl Writer {
             let mut batch = lock(&self.shared.queue).take_batch();
             left = left.saturating_sub(batch.len());
             self.shared.monitor.update(|health| health.queued = batch.len() as u64);
-            let bytes = batch.iter().map(|entry| ROW_BYTES + entry.prediction_bytes() + entry.image_bytes());
-            self.delete_oldest(bytes.sum::<usize>() as u64);
+            let row_bytes = batch.iter().map(|entry| (ROW_BYTES + entry.prediction_bytes()) as u64).sum();
+            self.delete_oldest(row_bytes);
             self.remove_orphans();
-            self.fit_images(&mut batch);
+            self.fit_images(&mut batch, row_bytes);
             self.prepare(batch);
         }
     }
@@ -218,7 +227,7 @@ impl Writer {
         let record = self.check(self.database.get(id, &self.shared.member))??;
         let image = lock(&self.shared.queue).buffer.find(&record)?;
         let info = ImageInfo::of(&image);
-        if self.make_room(&[size_on_disk(info.bytes)]) == 0 {
+        if self.make_room(&[size_on_disk(info.bytes)], 0) == 0 {
             self.shared.monitor.image_dropped(NoImage::DiskFull);
             return None;
         }
@@ -232,6 +241,9 @@ impl Writer {
     fn tidy(&mut self) -> bool {
         let has_deleted = self.delete_oldest(0);
         self.remove_orphans();
+        if !has_deleted {
+            self.apply_limit();
+        }
         self.measure();
         let now = self.now();
         if now.store_ms >= self.maintenance_due_ms && !has_deleted {
@@ -245,16 +257,14 @@ impl Writer {
         has_deleted
     }
 
-    /// Deletes one group of records, if some have expired or `incoming_bytes` would not fit. Whether it did.
+    /// Deletes one group of records, if some have expired, or if the rows alone leave no room for `incoming_bytes`.
+    /// Whether it did.
     fn delete_oldest(&mut self, incoming_bytes: u64) -> bool {
         let Some(oldest) = self.usage.oldest else { return false };
-        let (bytes_max, days_max) = {
-            let settings = &lock(&self.shared.queue).settings;
-            (settings.bytes_max, settings.days_max)
-        };
-        let needed = self.usage.row_bytes + self.usage.image_bytes + OVERHEAD_BYTES + incoming_bytes;
+        let (limit, needed) = (self.limit(), self.usage.row_bytes + incoming_bytes);
+        let days_max = lock(&self.shared.queue).settings.days_max;
         // A little more than necessary, so that the next batches fit.
-        let excess = if needed > bytes_max { needed - bytes_max + bytes_max / 1000 } else { 0 };
+        let excess = if needed > limit { needed - limit + limit / 1000 } else { 0 };
         let expired_ms = self.now().store_ms.saturating_sub(u64::from(days_max) * DAY_MS);
         if excess == 0 && oldest.store_ms + EXPIRY_DELAY_MS >= expired_ms {
             return false;
@@ -271,7 +281,7 @@ impl Writer {
     fn remove_orphans(&mut self) {
         if self.has_orphans {
             let kept = self.usage.sequences.start..self.usage.sequences.end + self.pending.len() as u64;
-            match self.shared.images.retain(&kept) {
+            match self.shared.images.retain(&kept, |sequence| kept.contains(sequence)) {
                 Ok(()) => self.has_orphans = false,
                 Err(error) => {
                     let text = format!("old images of records cannot be removed ({error}): check the disk");

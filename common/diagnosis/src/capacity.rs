@@ -14,6 +14,8 @@ const JOBS_WARNING_PERCENT: u64 = 80;
 const JOBS_PROBLEM_PERCENT: u64 = 99;
 /// A daily budget warns from this share, in percent, like the alert `LinesideUpstreamBudgetLow`.
 const BUDGET_WARNING_PERCENT: u64 = 90;
+/// `records.bytes_max` warns if it keeps NOK images for less than this.
+const NOK_IMAGES_KEPT_MIN: Duration = Duration::from_hours(7 * 24);
 
 /// Reports the file system of `directory` once its `free` bytes are below `low`, or below its `reserve`.
 #[must_use]
@@ -35,7 +37,8 @@ pub fn disk(directory: &Path, free: u64, low: u64, reserve: u64) -> Option<Diagn
     Some(member_diagnostic(severity, subject::DISK, message))
 }
 
-/// Reports that records will reach the disk's `capacity` before `bytes_max`, once they have half of it.
+/// Reports that records or their images are deleted early, or will be: on a disk with less `capacity` than `bytes_max`
+/// once they have half of it.
 ///
 /// `kept` is the age at which OK images, and at which other images, are being replaced.
 #[must_use]
@@ -44,16 +47,30 @@ pub fn retention(
     capacity: u64,
     bytes_max: u64,
     kept: [Option<Duration>; 2],
+    rows_kept: Option<Duration>,
 ) -> Option<Diagnostic> {
     let age = |age: Duration| rough_duration(age.as_secs());
+    let warning = |message| Some(member_diagnostic(Severity::Warning, subject::RETENTION, message));
+    if let Some(kept) = rows_kept {
+        return warning(format!(
+            "at this rate, records fill `records.bytes_max` without any image, and are deleted after {}. Raise it, \
+             or lower `records.days_max`",
+            age(kept)
+        ));
+    }
+    if bytes_max <= capacity {
+        return warning(format!(
+            "retention is cut short: new images replace NOK images after {}, and their records stay. Raise \
+             `records.bytes_max`",
+            age(kept[1].filter(|kept| *kept < NOK_IMAGES_KEPT_MIN)?)
+        ));
+    }
     let effect = match kept {
         [_, Some(other)] => {
             format!("retention is cut short: new images replace NOK images after {}", age(other))
         }
         [Some(ok), None] => format!("retention is cut short: new images replace OK images after {}", age(ok)),
-        [None, None] if capacity < bytes_max && stored >= capacity / 2 => {
-            "from there, new images replace old ones".to_owned()
-        }
+        [None, None] if stored >= capacity / 2 => "from there, new images replace old ones".to_owned(),
         [None, None] => return None,
     };
     let message = format!(
@@ -61,7 +78,7 @@ pub fn retention(
          lower `records.bytes_max` or `records.ok_image_share`",
         rough_size(capacity)
     );
-    Some(member_diagnostic(Severity::Warning, subject::RETENTION, message))
+    warning(message)
 }
 
 /// Reports a job store by the `percent` of its limits that is in use.
@@ -73,7 +90,8 @@ pub fn job_store(percent: u64) -> Option<Diagnostic> {
         _ => return None,
     };
     let message = format!(
-        "its job store {state}: raise `jobs.count_max` or `jobs.bytes_max`, or lower `jobs.keep_results`"
+        "its job store {state}: raise `jobs.count_max` or `jobs.bytes_max`, or lower `jobs.keep_failures`, which also keeps \
+         results that nobody has fetched"
     );
     Some(member_diagnostic(severity, subject::JOB_STORE, message))
 }
@@ -117,12 +135,16 @@ mod tests {
     #[test]
     fn retention_warns_halfway_and_then_gives_the_age_of_replaced_images() {
         let message = |stored, bytes_max, kept| {
-            retention(stored * MIB, 590 * MIB, bytes_max * MIB, kept).map(|diagnostic| diagnostic.message)
+            retention(stored * MIB, 590 * MIB, bytes_max * MIB, kept, None)
+                .map(|diagnostic| diagnostic.message)
         };
         assert_eq!((message(294, 10_240, [None; 2]), message(400, 500, [None; 2])), (None, None));
         assert!(message(295, 10_240, [None; 2]).unwrap().contains("space for about 500 MiB of records"));
         let [hours, days] = [3 * 3600, 4 * 86_400].map(|seconds| Some(Duration::from_secs(seconds)));
         assert!(message(590, 10_240, [hours, None]).unwrap().contains("replace OK images after 3h"));
         assert!(message(590, 10_240, [hours, days]).unwrap().contains("replace NOK images after 4d"));
+        assert_eq!(message(490, 500, [hours, None]), None, "OK images are a sample anyway");
+        assert!(message(490, 500, [hours, days]).unwrap().ends_with("Raise `records.bytes_max`"));
+        assert!(retention(0, MIB, MIB, [None; 2], days).unwrap().message.contains("deleted after 4d"));
     }
 }

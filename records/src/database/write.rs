@@ -161,6 +161,13 @@ impl Database {
         Ok(Some(row.into_record(member)?))
     }
 
+    /// Returns the sequence numbers of the records with an image, in order.
+    pub(crate) fn image_sequences(&self) -> Result<Vec<u64>, DatabaseError> {
+        let sql = "SELECT sequence FROM entries WHERE facet IN \
+            (SELECT id FROM facets WHERE label = '' AND has_image) ORDER BY sequence";
+        Ok(self.db.prepare(sql)?.query_map([], |row| unsigned(row, 0))?.collect::<Result<_, _>>()?)
+    }
+
     /// Takes the oldest images of the least important class out of their rows: at least `needed` bytes if it has them,
     /// and at most `ahead` more in further images. The caller removes the files.
     pub(crate) fn detach_images(
@@ -207,7 +214,7 @@ impl Database {
         Ok(detached)
     }
 
-    /// Deletes the oldest records: those written before `expired_ms`, and enough to free about `bytes`. It may take
+    /// Deletes the oldest records: those written before `expired_ms`, and enough to free about `bytes` of rows. It may take
     /// several calls.
     pub(crate) fn delete_oldest(
         &mut self,
@@ -227,7 +234,7 @@ impl Database {
             {
                 end = row.get::<_, i64>(0)? + 1;
                 image_bytes += unsigned(row, 2)?;
-                freed += row_bytes + unsigned(row, 2)?;
+                freed += row_bytes;
             }
         }
         transaction.execute(DELETE_ENTRIES, [0, end])?;

@@ -61,7 +61,7 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
     store.flush().await;
     let reasons: Vec<_> = all(&store).await.iter().map(|record| record.no_image).collect();
     assert_eq!(reasons, [[Some(NoImage::DiskFull)].as_slice(), &[None; 19]].concat());
-    assert!(store.health().problem.unwrap().contains("the disk is full"));
+    assert!(store.health().problem.unwrap().contains("is full, and deleting images makes no room"));
 
     leave_free(&ballast, 0);
     for part in 20..5000 {
@@ -141,6 +141,37 @@ async fn stored_images_give_way_only_to_newer_records_and_in_order() {
     assert!(replaced > 100, "{replaced}");
 }
 
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn deleting_stops_while_a_snapshot_holds_the_images() {
+    let Some(disk) = env::var_os(CHILD) else {
+        return run_on_small_disk("disk::deleting_stops_while_a_snapshot_holds_the_images");
+    };
+    let (directory, snapshot) = (Path::new(&disk).join("records"), Path::new(&disk).join("snapshot"));
+    let store = open(&directory, &Settings::default());
+    let record = async |parts: std::ops::Range<u64>| {
+        for part in parts {
+            store.submit_with(bad_part(part, 500_000), Details::default());
+            store.flush().await;
+        }
+        store.retention().images_replaced
+    };
+    let replaced = record(0..120).await;
+    fs::create_dir(&snapshot).unwrap();
+    for (number, image) in files(&directory.join("images")).iter().enumerate() {
+        fs::hard_link(image, snapshot.join(number.to_string())).unwrap();
+    }
+    let in_vain = record(120..180).await - replaced;
+    assert!(replaced > 0 && (1..=5).contains(&in_vain), "{replaced}, {in_vain}");
+    assert!(Space::of(&directory).unwrap().available() > 8 << 20);
+    assert!(store.health().problem.unwrap().contains("snapshots"));
+
+    fs::remove_dir_all(snapshot).unwrap();
+    let dropped = store.health().images_dropped;
+    record(180..200).await;
+    assert_eq!((store.health().images_dropped, store.health().records), (dropped, 200));
+}
+
 /// Has a file take all of its disk but so many bytes.
 fn leave_free(ballast: &Path, bytes: u64) {
     let mut file = fs::File::create(ballast).unwrap();
@@ -194,10 +225,14 @@ async fn killed_process_leaves_whole_images_and_no_orphans() {
             fs::create_dir_all(images.join(&orphan[..1])).unwrap();
             fs::write(images.join(orphan), "half").unwrap();
         }
+        if sequence > 50 {
+            fs::write(images.join("0/1.jpg"), "evicted, and not yet removed").unwrap();
+        }
 
         let store = open(directory.path(), &settings);
         store.flush().await;
-        let records = all(&store).await;
+        let mut records = all(&store).await;
+        records.retain(|record| record.image.is_some());
         assert!(records.len() >= 10);
         assert_eq!(files(&images).len(), records.len());
         for record in records {

@@ -2,36 +2,71 @@
 
 use std::{fs, path::Path};
 
-use lineside_records::{BYTES_MIN, Details, NewRecord, PredictionJson, SeriesQuery, Settings, StoreError};
+use lineside_records::{
+    BYTES_MIN, Details, NewRecord, PredictionJson, Record, SeriesQuery, Settings, StoreError, Verdict,
+};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
 
-use crate::harness::{DAY_MS, all, bad_part, files, jpeg, now_ms, number, open, sql};
+use crate::harness::{DAY_MS, all, bad_part, correction, files, jpeg, now_ms, number, open, sql};
 
 fn bytes_on_disk(directory: &Path) -> u64 {
     files(directory).iter().filter_map(|file| fs::metadata(file).ok()).map(|file| file.len()).sum()
 }
 
 #[tokio::test]
-async fn oldest_records_leave_with_their_images_but_still_count() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), &Settings { bytes_max: BYTES_MIN, ..Settings::default() });
+async fn images_leave_in_order_at_the_limit_and_every_row_stays() {
+    let (directory, mut random) =
+        (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(lineside_testing::seed()));
+    let store = open(
+        directory.path(),
+        &Settings { bytes_max: BYTES_MIN, ok_image_share: 1.0, ..Settings::default() },
+    );
+    let rank = |record: &Record| (record.correction.is_some(), record.verdict != Verdict::Ok, number(record));
     // The clock runs backward, and must not decide which are the oldest.
+    let (now_ms, mut before) = (now_ms(), Vec::<Record>::new());
+    for part in 0..60 {
+        let record =
+            NewRecord { time_ms: now_ms - part, ..bad_part(part, random.random_range(1..2_000_000)) };
+        let verdict = if part % 3 == 0 { Verdict::Ok } else { Verdict::Nok };
+        store.submit_with(NewRecord { verdict, ..record }, Details::default());
+        store.flush().await;
+        assert!(bytes_on_disk(directory.path()) <= BYTES_MIN);
+        let after = all(&store).await;
+        assert!(after.len() == before.len() + 1 && after[part as usize].image.is_some());
+        before.retain(|record| record.image.is_some());
+        before.sort_by_key(rank);
+        assert!(
+            before.iter().map(|record| after[number(record) as usize].image.is_some()).is_sorted(),
+            "{part}"
+        );
+        if part % 25 == 1 {
+            store.set_correction(&after[part as usize].id, Some(correction(Verdict::Ok))).await.unwrap();
+        }
+        before = all(&store).await;
+    }
+    let with_image = Vec::from_iter(before.iter().filter(|record| record.image.is_some()).map(number));
+    assert_eq!(files(&directory.path().join("images")).len(), with_image.len());
+    assert!([1, 26, 51, 59].iter().all(|part| with_image.contains(part)), "{with_image:?}");
+    assert_eq!((store.health().problem, store.retention().rows_kept), (None, None));
+}
+
+#[tokio::test]
+async fn lower_limit_evicts_images_without_a_new_record() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), &Settings::default());
     let now_ms = now_ms();
     for part in 0..60 {
         store
             .submit_with(NewRecord { time_ms: now_ms - part, ..bad_part(part, 500_000) }, Details::default());
     }
     store.flush().await;
+    store.configure(&Settings { bytes_max: BYTES_MIN, ..Settings::default() });
+    store.flush().await;
     assert!(bytes_on_disk(directory.path()) <= BYTES_MIN);
-
     let records = all(&store).await;
-    assert!(records.len() >= 12, "{}", records.len());
-    assert_eq!(files(&directory.path().join("images")).len(), records.len());
-    for (record, part) in records.iter().rev().zip((0..60).rev()) {
-        assert_eq!(store.image(&record.id).await.unwrap().1, jpeg(part, 500_000));
-    }
-    let health = store.health();
-    assert_eq!((health.records, health.written, health.problem), (records.len() as u64, 60, None));
+    assert_eq!(records.len(), 60);
+    assert_eq!(store.image(&records[59].id).await.unwrap().1, jpeg(59, 500_000));
     let query = SeriesQuery {
         since_ms: now_ms - 60,
         until_ms: now_ms + 1,
@@ -60,6 +95,7 @@ async fn lower_limit_shrinks_the_database_itself() {
     assert!(bytes_on_disk(directory.path()) <= BYTES_MIN);
     let records = all(&store).await;
     assert!(records.len() > 60 && number(&records[0]) == 249, "{}", records.len());
+    assert!(store.retention().rows_kept.is_some());
 }
 
 #[tokio::test]

@@ -107,7 +107,7 @@ pub(super) const fn no_image(record: &Record) -> &'static str {
         Some(NoImage::NotSampled) => "not kept: only a share of OK images is (records.ok_image_share)",
         Some(NoImage::NotSent) => "there was no image",
         Some(NoImage::DiskSlow) => "dropped: the disk was too slow",
-        Some(NoImage::DiskFull) => "dropped: the disk was full",
+        Some(NoImage::DiskFull) => "dropped or replaced: the disk or `records.bytes_max` was full",
         Some(NoImage::TooLarge) => "dropped: it was too large",
         Some(NoImage::DiskError) | None => "dropped: it could not be written",
     }

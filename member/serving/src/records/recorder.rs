@@ -232,7 +232,7 @@ impl Recorder {
         let store = self.store.get().filter(|_| self.is_recording())?;
         let (health, retention) = (store.health(), store.retention());
         let kept = [retention.ok_images_kept, retention.other_images_kept];
-        capacity::retention(health.bytes, retention.capacity, health.bytes_max, kept)
+        capacity::retention(health.bytes, retention.capacity, health.bytes_max, kept, retention.rows_kept)
     }
 
     fn diagnostic(problem: &str) -> Diagnostic {
