@@ -1,5 +1,6 @@
 //! The stored data of a job.
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use lineside_wire::NodeId;
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,18 @@ pub struct Request {
     pub headers: Vec<(String, String)>,
     /// The body, as received.
     pub body: Bytes,
+}
+
+impl Request {
+    /// Hashes the request for idempotency checks. Headers are excluded, because proxies change them.
+    #[must_use]
+    pub fn fingerprint(&self) -> [u8; 32] {
+        let mut hash = digest::Context::new(&digest::SHA256);
+        for part in [self.method.as_bytes(), b" ", self.target.as_bytes(), b"\n", &self.body] {
+            hash.update(part);
+        }
+        hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+    }
 }
 
 /// The HTTP response to a job's request, identical to what a synchronous caller would get.

@@ -49,6 +49,7 @@ pub use server::{
 };
 pub use sqlite::{Limits, SqliteStore, changes_since};
 pub use store::{
-    BatchTimes, Claim, Ended, JobStore, Later, Notice, Page, PendingWebhook, Position, StoreError, Ticket,
+    BatchTimes, Claim, Delivered, Ended, JobStore, Later, Notice, Page, PendingWebhook, Position, StoreError,
+    Ticket,
 };
 pub use unix_time::UnixMs;

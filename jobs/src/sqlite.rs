@@ -29,8 +29,8 @@ use lineside_wire::NodeId;
 use tokio::sync::broadcast;
 
 use crate::{
-    ATTEMPTS_MAX, Answer, BatchTimes, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument,
-    NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
+    ATTEMPTS_MAX, Answer, BatchTimes, Claim, Delivered, Document, Ended, Job, JobId, JobStore, Kind, Later,
+    NewDocument, NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
     replication::Copies,
 };
 use flush::Unflushed;
@@ -58,10 +58,21 @@ pub struct Limits {
     pub bytes_max: u64,
     /// The share of the disk to keep free, in percent.
     pub free_percent: u64,
-    /// How long results are kept.
+    /// How long a result is kept after its first delivery.
     pub results_for: Duration,
-    /// How long failed jobs are kept.
+    /// How long failed jobs are kept, and results that were never delivered.
     pub failures_for: Duration,
+}
+
+impl Limits {
+    /// Returns how long a job is kept after it has ended, unless it is delivered.
+    fn retention(&self, status: Status, is_in_batch: bool) -> Duration {
+        match status {
+            Status::Failed => self.failures_for,
+            Status::Canceled if !is_in_batch => self.results_for,
+            _ => self.results_for.max(self.failures_for),
+        }
+    }
 }
 
 impl Default for Limits {
@@ -243,8 +254,12 @@ impl JobStore for SqliteStore {
         Box::pin(self.reader.call(Durability::Crash, move |table| table.list(&page)))
     }
 
-    fn find(&self, owner: Owner, key: String) -> Later<'_, Option<Job>> {
-        Box::pin(self.reader.call(Durability::Crash, move |table| table.find(&owner, &key)))
+    fn find(&self, owner: Owner, key: String, fingerprint: Option<[u8; 32]>) -> Later<'_, Option<Job>> {
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.find(&owner, &key, fingerprint)))
+    }
+
+    fn mark_delivered(&self, delivered: Delivered, now: UnixMs) -> Later<'_, UnixMs> {
+        Box::pin(self.table.call(Durability::Crash, move |table| table.mark_delivered(delivered, now)))
     }
 
     fn models(&self) -> Later<'_, Vec<(String, u8)>> {

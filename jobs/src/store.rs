@@ -56,6 +56,15 @@ pub enum Ended {
     },
 }
 
+/// Results that their reader has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivered {
+    /// That of a job outside any batch.
+    Job(JobId),
+    /// All of the batch with this number.
+    Batch(u64),
+}
+
 /// A job's position in a listing, newest first. Positions are comparable across stores, so that their listings can be
 /// merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -195,8 +204,11 @@ pub trait JobStore: Send + Sync + 'static {
     /// Lists a page of jobs.
     fn list(&self, page: Page) -> Later<'_, Vec<Job>>;
 
-    /// Finds an owner's job by its idempotency key.
-    fn find(&self, owner: Owner, key: String) -> Later<'_, Option<Job>>;
+    /// Finds an owner's job by its idempotency key. Fails if its request does not have the given `fingerprint`.
+    fn find(&self, owner: Owner, key: String, fingerprint: Option<[u8; 32]>) -> Later<'_, Option<Job>>;
+
+    /// Starts the retention of results that their reader has got. Returns when they expire at the latest.
+    fn mark_delivered(&self, delivered: Delivered, now: UnixMs) -> Later<'_, UnixMs>;
 
     /// The models that have waiting jobs, each with the highest priority among them.
     fn models(&self) -> Later<'_, Vec<(String, u8)>>;

@@ -69,6 +69,8 @@ pub struct JobFilter {
     pub(super) cursor: Option<Position>,
     /// Selects only the caller's job with this idempotency key, regardless of the cursor.
     pub(super) key: Option<String>,
+    /// The hash of the request that another gateway is about to store under the key.
+    pub(super) fingerprint: Option<[u8; 32]>,
 }
 
 /// A long poll that waits until a job's revision differs from this one.
@@ -204,10 +206,18 @@ impl JobFilter {
             STATUSES.into_iter().find(|(name, _)| *name == word).ok_or_else(|| Rejection::bad_request(text))
         });
         let key = parameters("idempotency_key");
-        // A gateway of an earlier release ignores the key. This cursor makes it list nothing.
-        let cursor =
-            if key.is_some() { Some(Position { created_at: 0, number: 0 }) } else { cursor(parameters)? };
-        Ok(Self { limit: limit.transpose()?, cursor, status: status.transpose()?, key })
+        let fingerprint = parameters("fingerprint").and_then(|text| hex::FromHex::from_hex(text).ok());
+        Ok(Self {
+            limit: limit.transpose()?,
+            cursor: cursor(parameters)?,
+            status: status.transpose()?,
+            key,
+            fingerprint,
+        })
+    }
+
+    pub(super) fn of_key(key: &str, fingerprint: Option<[u8; 32]>) -> Self {
+        Self { limit: None, status: None, cursor: None, key: Some(key.to_owned()), fingerprint }
     }
 
     pub(super) fn count(&self) -> u32 {
@@ -230,6 +240,7 @@ impl JobFilter {
             ("limit", self.limit.map(|limit| limit.to_string())),
             ("status", self.status.map(|(name, _)| name.to_owned())),
             ("idempotency_key", self.key.as_ref().map(|key| utf8_percent_encode(key, ESCAPED).to_string())),
+            ("fingerprint", self.fingerprint.map(hex::encode)),
         ];
         url("/v1/predictions".to_owned(), &query)
     }
@@ -279,11 +290,21 @@ mod tests {
         let cursor = Some(Position { created_at: 1_798_092_000_250, number: 9 });
         let results = FileId { id, of_batch: Some(ResultFile::Errors) };
         for request in [
-            JobRequest::List(JobFilter { limit: None, status: None, cursor: None, key: None }),
-            JobRequest::List(JobFilter { limit: Some(3), status: Some(STATUSES[0]), cursor, key: None }),
-            JobRequest::List(
-                JobFilter::read(&|name| (name == "idempotency_key").then(|| "a b&c+".to_owned())).unwrap(),
-            ),
+            JobRequest::List(JobFilter {
+                limit: None,
+                status: None,
+                cursor: None,
+                key: None,
+                fingerprint: None,
+            }),
+            JobRequest::List(JobFilter {
+                limit: Some(3),
+                status: Some(STATUSES[0]),
+                cursor,
+                key: None,
+                fingerprint: None,
+            }),
+            JobRequest::List(JobFilter::of_key("a b&c+", Some([7; 32]))),
             JobRequest::Get(id, None),
             JobRequest::Get(
                 id,

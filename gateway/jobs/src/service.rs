@@ -2,6 +2,7 @@
 
 pub(crate) mod brokers;
 pub mod feed;
+pub(crate) mod idempotency;
 pub mod remote;
 pub(crate) mod replicas;
 
@@ -146,10 +147,10 @@ impl JobService {
         id: JobId,
     ) -> Result<HttpResponse, Rejection> {
         let jobs = self.local()?;
-        let job = find(self, jobs, id).await?;
+        let mut job = find(self, jobs, id).await?;
         let changed = match request {
             JobRequest::Output(_) => {
-                let answer = jobs.store.answer(job.id).await.map_err(rejection)?;
+                let answer = self.answer(jobs, &mut job).await?;
                 return output(self, &job, answer);
             }
             JobRequest::Cancel(_) => {
@@ -174,12 +175,18 @@ impl JobService {
             }
             _ => Ok(Some(job)),
         };
-        let job = changed.map_err(rejection)?.ok_or_else(gone)?;
+        let mut job = changed.map_err(rejection)?.ok_or_else(gone)?;
         let answer = match job.status {
-            Status::Succeeded => jobs.store.answer(job.id).await.map_err(rejection)?,
+            Status::Succeeded => self.answer(jobs, &mut job).await?,
             _ => None,
         };
         document(self, &job, answer.as_ref())
+    }
+
+    /// Returns a job's response. An operator who looks at another client's is not its reader.
+    async fn answer(&self, jobs: &Jobs, job: &mut Job) -> Result<Option<lineside_jobs::Answer>, Rejection> {
+        let is_reader = !self.caller.is_operator() || self.caller.owner() == job.owner;
+        if is_reader { jobs.deliver(job).await } else { jobs.store.answer(job.id).await }.map_err(rejection)
     }
 
     /// Lists the jobs of all gateways that respond.
@@ -193,13 +200,16 @@ impl JobService {
             engines.extend(replicas::local_row(self, jobs));
             let (owner, only) = (self.visible_owner(), filter.states());
             let own = match filter.key.clone() {
-                Some(key) => jobs.store.find(self.caller.owner(), key).await.map(Vec::from_iter),
+                Some(key) => Vec::from_iter(
+                    idempotency::find_here(jobs, self.caller.owner(), key, filter.fingerprint).await?,
+                ),
                 None => {
-                    jobs.store.list(Page { owner, behind: filter.cursor, only, count, batch: None }).await
+                    let page = Page { owner, behind: filter.cursor, only, count, batch: None };
+                    jobs.store.list(page).await.map_err(rejection)?
                 }
             };
             let row = |job: &Job| (Position::of(job), JobDocument::of(job, None).json());
-            found.extend(own.map_err(rejection)?.iter().map(row));
+            found.extend(own.iter().map(row));
         }
         found.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
         replicas::deduplicate(&mut found);

@@ -10,8 +10,8 @@ use arc_swap::ArcSwap;
 use lineside_brokers::{BrokerStatus, Brokers};
 use lineside_http::HttpClient;
 use lineside_jobs::{
-    Clock, Job, JobId, JobStore, Limits, NatsConfig, Owner, Page, ReplicationStatus, Replicator, SqliteStore,
-    StoreError, now,
+    Answer, Clock, Delivered, Job, JobId, JobStore, Limits, NatsConfig, Owner, Page, ReplicationStatus,
+    Replicator, SqliteStore, Status, StoreError, now,
 };
 use lineside_wire::{ClusterId, NodeId};
 use tokio::{
@@ -227,6 +227,30 @@ impl Jobs {
                 }
             }
         }
+    }
+
+    /// Returns a job's response for its reader, and starts its retention.
+    pub(crate) async fn deliver(&self, job: &mut Job) -> Result<Option<Answer>, StoreError> {
+        let answer = self.store.answer(job.id).await?;
+        self.mark_delivered(job).await;
+        Ok(answer)
+    }
+
+    /// Starts the retention of a job's result. If the store fails, the result is only kept longer.
+    pub(crate) async fn mark_delivered(&self, job: &mut Job) {
+        let retention = u64::try_from(self.config.load().keep_results.as_millis()).unwrap_or(u64::MAX);
+        if job.status == Status::Succeeded
+            && job.custom_id.is_none()
+            && job.expires_at > Some(now().saturating_add(retention))
+            && let Ok(expires_at) = self.store.mark_delivered(Delivered::Job(job.id), now()).await
+        {
+            job.expires_at = Some(expires_at);
+        }
+    }
+
+    /// Returns whether a request with this idempotency key is being stored.
+    pub(crate) fn is_locked(&self, owner: Owner, key: &str) -> bool {
+        self.locked_keys().contains(&(owner, key.to_owned()))
     }
 
     /// Locks an idempotency key until its request is stored. Returns `None` if the key is already locked.

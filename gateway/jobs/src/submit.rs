@@ -1,6 +1,6 @@
 //! Accepts requests as jobs.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, StatusCode, header};
@@ -14,18 +14,20 @@ use lineside_gateway_core::{
     transport::{base_url::BaseUrl, headers, response::HttpResponse},
     worker_pool,
 };
-use lineside_jobs::{Job, NewJob, Request, Status, UnixMs, Webhook};
+use lineside_jobs::{Job, JobId, NewJob, Request, Status, UnixMs, Webhook};
+use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::{
     JobService,
-    document::{self, JobDocument},
+    document::JobDocument,
     errors::rejection,
     job_input::{CREATE_FIELDS, Create, part_in, uploaded_image},
     now,
     options::{self, JobHeaders, KEY_BYTES_MAX, PREFERENCE_APPLIED, Preference},
+    request::JobRequest,
     scope::{Probe, Scope},
-    service,
+    service::{self, idempotency},
     state::{Jobs, KeyGuard},
     webhook,
 };
@@ -69,7 +71,7 @@ impl AsyncRequest {
             let base = BaseUrl::of(&ctx.head.headers)?;
             let headers = JobHeaders::of(&ctx.head.headers)?;
             let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
-            let _key_guard = lock_key(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
+            let key_guard = lock_key(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
             let (body, _reservation) = ctx.body().await?;
             let json_length = headers::json_length(&ctx.head.headers, body.len())?;
             let json = body.slice(..json_length.unwrap_or(body.len()));
@@ -95,12 +97,23 @@ impl AsyncRequest {
                 webhook,
                 part_of: None,
             };
-            let job = store(&jobs, job, wait).await?;
+            let service = JobService::new(ctx.gateway, Some(&jobs), ctx.caller);
+            if let Some(id) = idempotency::find_elsewhere(&service, &jobs, &job).await? {
+                drop(key_guard);
+                idempotency::wait_for(&service, id, wait).await;
+                let mut response = service.call(JobRequest::Output(id)).await?;
+                if response.status == StatusCode::ACCEPTED {
+                    return Ok(base.in_response(response, &ctx.shared().bodies)?);
+                }
+                response.headers.extend([PREFERENCE_APPLIED, location(id)]);
+                return Ok(base.in_location(response));
+            }
+            let mut job = store(&jobs, job, wait).await?;
             if job.status.is_final()
-                && let Some(answer) = jobs.store.answer(job.id).await.map_err(rejection)?
+                && let Some(answer) = jobs.deliver(&mut job).await.map_err(rejection)?
             {
                 let mut response = service::stored_response(ctx.shared(), answer)?;
-                response.headers.extend([PREFERENCE_APPLIED, location(&job)]);
+                response.headers.extend([PREFERENCE_APPLIED, location(job.name())]);
                 return Ok(base.in_location(response));
             }
             Ok(base.in_response(accepted_response(&job), &ctx.shared().bodies)?)
@@ -113,13 +126,13 @@ pub(super) fn accepted_response(job: &Job) -> HttpResponse {
     let document = JobDocument::of(job, None).json();
     let response = HttpResponse::text(StatusCode::ACCEPTED, "application/json", document.get().to_owned());
     HttpResponse {
-        headers: vec![PREFERENCE_APPLIED, location(job), (header::RETRY_AFTER, POLL_AFTER)],
+        headers: vec![PREFERENCE_APPLIED, location(job.name()), (header::RETRY_AFTER, POLL_AFTER)],
         ..response
     }
 }
 
-fn location(job: &Job) -> (http::HeaderName, HeaderValue) {
-    (header::LOCATION, HeaderValue::try_from(document::path(job)).expect("an id is ASCII"))
+fn location(id: JobId) -> (http::HeaderName, HeaderValue) {
+    (header::LOCATION, HeaderValue::try_from(format!("/v1/predictions/{id}")).expect("an id is ASCII"))
 }
 
 /// Locks a request's idempotency key, if it has one, until the request is stored.
@@ -129,11 +142,7 @@ fn lock_key<'a>(
     key: Option<&str>,
 ) -> Result<Option<KeyGuard<'a>>, Rejection> {
     let Some(key) = key else { return Ok(None) };
-    jobs.lock_key(caller.owner(), key).map(Some).ok_or_else(|| {
-        let text = "a request with this Idempotency-Key is being submitted right now: send it again to get \
-                    the same job";
-        Rejection::new(StatusCode::CONFLICT, "REQUEST_IN_PROGRESS", text).retry_in(Duration::from_secs(1))
-    })
+    jobs.lock_key(caller.owner(), key).map(Some).ok_or_else(idempotency::in_progress)
 }
 
 /// Builds a job's webhook, after checking that the settings allow its host.
@@ -202,7 +211,7 @@ pub(super) async fn submit(
         return Err(Rejection::bad_request(text));
     }
     let key = body_key.or(headers.idempotency_key);
-    let _key_guard = lock_key(caller, jobs, key.as_deref())?;
+    let key_guard = lock_key(caller, jobs, key.as_deref())?;
     let uploaded = uploaded_image(service, &create).await?;
     let _image_reservation =
         uploaded.as_ref().map(|image| service.shared().bodies.reserve(image.len())).transpose()?;
@@ -228,9 +237,13 @@ pub(super) async fn submit(
         webhook: webhook(jobs, create.webhook.or(headers.webhook), events.as_deref())?,
         part_of: None,
     };
+    if let Some(id) = idempotency::find_elsewhere(service, jobs, &job).await? {
+        drop(key_guard);
+        return repeated(service, id, wait).await;
+    }
     let mut job = store(jobs, job, wait).await?;
     let answer = match job.status {
-        Status::Succeeded => jobs.store.answer(job.id).await.map_err(rejection)?,
+        Status::Succeeded => jobs.deliver(&mut job).await.map_err(rejection)?,
         _ => None,
     };
     if job.status == Status::Running {
@@ -241,8 +254,25 @@ pub(super) async fn submit(
     let response = HttpResponse::text(StatusCode::CREATED, "application/json", document.get().to_owned());
     let ignored = ignored.header().map(|names| (IgnoredFields::HEADER, names));
     Ok(HttpResponse {
-        headers: [location(&job)].into_iter().chain(ignored).collect(),
+        headers: [location(job.name())].into_iter().chain(ignored).collect(),
         compress: true,
         ..response
     })
+}
+
+/// Responds to the repeated submission of a job that another gateway stores.
+async fn repeated(service: &JobService, id: JobId, wait: Duration) -> Result<HttpResponse, Rejection> {
+    let mut document = idempotency::wait_for(service, id, wait).await;
+    if let Ok(mut fields) = serde_json::from_slice::<BTreeMap<&str, &RawValue>>(&document.body)
+        && let Some(status) = fields.get_mut("status").filter(|status| status.get() == r#""processing""#)
+    {
+        *status = serde_json::from_str(r#""starting""#).expect("a string");
+        document.body = serde_json::to_vec(&fields).expect("it was JSON").into();
+    }
+    let mut response = service::stored_response(service.shared(), document)?;
+    if response.status == StatusCode::OK {
+        response.status = StatusCode::CREATED;
+        response.headers.push(location(id));
+    }
+    Ok(response)
 }

@@ -187,7 +187,7 @@ fn after(time: Duration) -> UnixMs {
 
 /// Makes one attempt, and returns the time until the next one, if there is one.
 async fn attempt(shared: &Shared, jobs: &Jobs, id: i64, large: &Semaphore) -> Option<Duration> {
-    let notice = match jobs.store.begin_notice(id).await {
+    let mut notice = match jobs.store.begin_notice(id).await {
         Ok(notice) => notice?,
         Err(error) => {
             tracing::warn!(%error, "a webhook is delayed: the job store does not respond");
@@ -204,6 +204,9 @@ async fn attempt(shared: &Shared, jobs: &Jobs, id: i64, large: &Semaphore) -> Op
             Ok(to) => post(shared, jobs, &notice, to, large).await,
             Err(why) => Ok(Delivery::Rejected(why)),
         };
+        if notice.is_end && matches!(delivery, Ok(Delivery::Accepted)) {
+            jobs.mark_delivered(&mut notice.job).await;
+        }
         record(jobs, &notice, delivery.unwrap_or_else(|why| Delivery::Failed { why, retry_after: None }))
     };
     if let Err(error) = jobs.store.settle(id, backoff.map(after)).await {

@@ -240,10 +240,16 @@ async fn a_body_over_the_limit_is_no_job() {
 }
 
 #[tokio::test]
-async fn a_result_that_nobody_fetches_is_gone_one_day() {
+async fn a_result_waits_for_its_reader_and_expires_after_that() {
     let plant = Plant::with(JobsConfig { keep_results: Duration::ZERO, ..JobsConfig::default() });
     let mut caller = plant.gate.caller().await;
     let path = location(&caller.post_with(ECHO, &[LATER], request(1.0)).await);
+    // A list has no results.
+    let listed = async |caller: &mut Caller| caller.get("/v1/predictions").await.json()["results"][0].clone();
+    eventually("it has ended", async || listed(&mut caller).await["status"] == "succeeded").await;
+    let job = listed(&mut caller).await;
+    assert!(job["expires_at"].as_str().unwrap()[..10] > job["completed_at"].as_str().unwrap()[..10], "{job}");
+    assert_eq!(caller.get(&format!("{path}/output")).await.status, 200);
     eventually("it is deleted", async || caller.get(&path).await.status == 410).await;
     assert_eq!(caller.get(&format!("{path}/output")).await.json()["error"]["code"], "job_gone");
 }

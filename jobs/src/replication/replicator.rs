@@ -304,7 +304,12 @@ impl Replicator {
     async fn publish_end(&self, job: Job) -> Result<(), StoreError> {
         let permit = self.body_permit(job.id, Payload::Answer).await?;
         let answer = self.store.answer(job.id).await?;
-        let end = End::of(self.copies.own(), &job, answer.as_ref());
+        let mut end = End::of(self.copies.own(), &job, answer.as_ref());
+        // The servers do not learn of a delivery, and would keep every result for as long as an unread one.
+        if job.status == Status::Succeeded {
+            let retention = u64::try_from(self.results_for.as_millis()).unwrap_or(u64::MAX);
+            end.expires_at = job.ended_at.map(|at| at.saturating_add(retention));
+        }
         let body = answer.map(|answer| answer.body).unwrap_or_default();
         match self.copies.end(job.name(), end, body).await {
             Ok(()) => {

@@ -650,7 +650,8 @@ async fn what_has_expired_while_the_servers_were_off_is_forgotten_there() {
     let claim = store.claim("press".to_owned(), then, then + 30_000).await.unwrap().unwrap();
     let answer = Answer { status: 200, headers: Vec::new(), body: vec![1].into() };
     store.end(claim.ticket, Ended::Succeeded(answer), then).await.unwrap();
-    // The result is kept for a day.
+    // A delivered result is kept for a day.
+    store.mark_delivered(crate::Delivered::Job(claim.job.id), then).await.unwrap();
     store.tidy(now).await.unwrap();
     assert_eq!(servers.count("open."), 1);
     press

@@ -174,7 +174,8 @@ impl Table {
             self.db.pragma_update(None, "synchronous", synchronous)?;
             self.durability = durability;
         }
-        self.db.execute_batch("BEGIN")?;
+        // A deferred transaction that has read does not wait for the write lock.
+        self.db.execute_batch("BEGIN IMMEDIATE")?;
         let mut is_open = true;
         while is_open && next(self) {
             is_open = !self.db.is_autocommit();

@@ -17,6 +17,7 @@ async fn results_files_deadlines_retries_and_webhooks_move_with_a_correction() {
         let done = store.submit(NewJob { webhook, ..job("press") }, START).await.unwrap().id;
         let claim = shelf.claim("press", START).await.unwrap();
         shelf.end(&claim, Ended::Succeeded(answer(b"")), START).await.unwrap();
+        store.mark_delivered(lineside_jobs::Delivered::Job(done), START).await.unwrap();
         let limited = NewJob { cancel_at: Some(START + HOUR), ..job("press") };
         let retried = store.submit(limited, START).await.unwrap().id;
         let claim = shelf.claim("press", START).await.unwrap();
@@ -28,7 +29,7 @@ async fn results_files_deadlines_retries_and_webhooks_move_with_a_correction() {
 
         store.shift(now.cast_signed() - START.cast_signed(), now).await.unwrap();
         store.tidy(now + 1).await.unwrap();
-        assert_eq!(shelf.get(done).await.expires_at, Some(now + DAY));
+        assert_eq!(shelf.get(done).await.expires_at, Some(now.max(START) + DAY));
         let retried = shelf.get(retried).await;
         assert_eq!((retried.status, retried.cancel_at), (Status::Waiting, Some(now + HOUR)));
         assert_eq!(shelf.get(planned).await.scheduled_at, Some(START + 3 * DAY));
@@ -43,9 +44,9 @@ async fn a_result_survives_a_boot_with_a_clock_that_is_corrected_later() {
     let done = shelf.submit(job("press")).await.id;
     let claim = shelf.claim("press", 0).await.unwrap();
     shelf.end(&claim, Ended::Succeeded(answer(b"")), 0).await.unwrap();
-    shelf.reopen(2 * DAY);
-    shelf.store.keep_until(2 * DAY + HOUR).await.unwrap();
-    shelf.store.tidy(2 * DAY).await.unwrap();
-    shelf.store.shift(-(2 * DAY).cast_signed(), 0).await.unwrap();
-    assert_eq!(shelf.get(done).await.expires_at, Some(DAY));
+    shelf.reopen(40 * DAY);
+    shelf.store.keep_until(40 * DAY + HOUR).await.unwrap();
+    shelf.store.tidy(40 * DAY).await.unwrap();
+    shelf.store.shift(-(40 * DAY).cast_signed(), 0).await.unwrap();
+    assert_eq!(shelf.get(done).await.expires_at, Some(30 * DAY));
 }

@@ -5,7 +5,9 @@ mod fair_queue;
 mod shelf;
 
 use futures_util::FutureExt as _;
-use lineside_jobs::{Ended, Job, Kind, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook};
+use lineside_jobs::{
+    Delivered, Ended, Job, Kind, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook,
+};
 use lineside_testing::eventually;
 use shelf::{Shelf, answer, document, job};
 
@@ -338,6 +340,43 @@ async fn files_are_listed_the_latest_first_and_deleted_when_their_owner_says_so(
     shelf.store.remove_document(files[1].id).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_result_expires_a_day_after_its_first_delivery() {
+    const DAY: UnixMs = 24 * 3600 * SECOND;
+    let shelf = Shelf::new();
+    let id = shelf.submit(job("press")).await.id;
+    let claim = shelf.claim("press", 0).await.unwrap();
+    assert_eq!(shelf.end(&claim, Ended::Succeeded(answer(b"")), 0).await.unwrap().expires_at, Some(30 * DAY));
+    for at in [3 * DAY, 3 * DAY + SECOND] {
+        shelf.store.mark_delivered(Delivered::Job(id), at).await.unwrap();
+        assert_eq!(shelf.get(id).await.expires_at, Some(4 * DAY));
+    }
+}
+
+#[tokio::test]
+async fn a_job_with_a_key_waits_for_another_programs_lock_and_the_log_shrinks() {
+    let shelf = Shelf::new();
+    let file = shelf.directory.path().join("jobs.db");
+    let other = rusqlite::Connection::open(&file).unwrap();
+    other.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let keyed = NewJob { idempotency_key: Some("part-4711".to_owned()), ..job("press") };
+    let mut submitted = shelf.store.submit(keyed, 0);
+    // The time that the lock is held is what is tested.
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(300), &mut submitted).await.is_err());
+    other.execute_batch("COMMIT; BEGIN; SELECT count(*) FROM jobs").unwrap();
+    submitted.await.unwrap();
+
+    let log_bytes = || std::fs::metadata(file.with_extension("db-wal")).unwrap().len();
+    while log_bytes() < 10 << 20 {
+        shelf.submit(NewJob { request: shelf::request(vec![1; 60_000]), ..job("press") }).await;
+    }
+    drop(other);
+    for _ in 0..3 {
+        shelf.submit(job("press")).await;
+    }
+    assert!(log_bytes() <= 4 << 20, "{}", log_bytes());
+}
+
 /// Returns a job of batch 7.
 fn batch_job(name: &str) -> NewJob {
     NewJob { part_of: Some((7, name.to_owned())), ..job("press") }
@@ -354,18 +393,20 @@ async fn the_answers_of_a_batch_are_kept_until_all_of_it_is_done() {
     let early = shelf.claim("press", 0).await.unwrap();
     shelf.end(&early, Ended::Succeeded(answer(b"a")), 0).await.unwrap();
     let late = shelf.claim("press", 0).await.unwrap();
-    shelf.store.renew(late.ticket, 9 * DAY).await.unwrap();
-    // Outside a batch, the first response would expire after a day.
-    shelf.store.tidy(DAY).await.unwrap();
-    shelf.store.tidy(2 * DAY).await.unwrap();
+    shelf.store.renew(late.ticket, 90 * DAY).await.unwrap();
+    // Outside a batch, the first response would expire after 30 days.
+    shelf.store.tidy(30 * DAY).await.unwrap();
+    shelf.store.tidy(31 * DAY).await.unwrap();
     assert_eq!(shelf.store.answer(early.job.id).await.unwrap(), Some(answer(b"a")));
 
-    shelf.end(&late, Ended::Succeeded(answer(b"b")), 2 * DAY + 1).await.unwrap();
-    shelf.store.tidy(3 * DAY).await.unwrap();
+    shelf.end(&late, Ended::Succeeded(answer(b"b")), 31 * DAY + 1).await.unwrap();
+    shelf.store.mark_delivered(Delivered::Job(late.job.id), 32 * DAY).await.unwrap();
+    shelf.store.tidy(40 * DAY).await.unwrap();
     assert_eq!(shelf.store.counts(7).await.unwrap(), [(Status::Succeeded, 2)]);
     let times = shelf.store.batch_times(7).await.unwrap();
-    assert_eq!((times.first_canceled_at, times.last_ended_at), (None, Some(2 * DAY + 1)));
-    shelf.store.tidy(3 * DAY + 1).await.unwrap();
+    assert_eq!((times.first_canceled_at, times.last_ended_at), (None, Some(31 * DAY + 1)));
+    shelf.store.mark_delivered(Delivered::Batch(7), 40 * DAY).await.unwrap();
+    shelf.store.tidy(41 * DAY).await.unwrap();
     assert_eq!(shelf.store.counts(7).await.unwrap(), []);
     assert_eq!(shelf.store.document(batch.id).await.unwrap(), None, "it goes with its last job");
 }

@@ -305,7 +305,7 @@ beyond 384 MiB. See docs/operations/memory.md."
     "Run each new model in a separate process first, so that a broken one cannot crash the node. See
 docs/internals/model-validation.md#validation-run."
     node.trial_time_max: "a duration from 1s to 1h, for example \"2m\"", if |time| INTERVAL_RANGE.contains(time);
-    "Timeout of a validation run: loading, warm-up and measurement."
+    "Timeout of a validation run: loading, warm-up and measurement. Its wait for a core does not count."
     node.trial_memory_max: "a size from 256MiB, for example \"8GiB\", or \"auto\"",
         if |size: &Option<Size>| size.is_none_or(|size| size.0 >= TRIAL_MEMORY_MIN);
     "Memory limit of a validation run, without mapped files. \"auto\" is three quarters of the machine's."
@@ -466,9 +466,9 @@ requests."
     "If it is set, the share of the disk that jobs leave free instead of the disk's reserve. See
 docs/operations/disk-space.md."
     jobs.keep_results: "a duration from 10s to 8760h, for example \"24h\"", if |time| LIFETIME_RANGE.contains(time);
-    "Retention of results."
+    "Retention of a result after its first delivery."
     jobs.keep_failures: "a duration from 10s to 8760h, for example \"720h\"", if |time| LIFETIME_RANGE.contains(time);
-    "Retention of failed jobs."
+    "Retention of failed jobs, and of results that were never delivered."
     jobs.run_max: live "a duration from 1s to 24h, for example \"1h\"",
         if |time| (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(time);
     "Timeout of one attempt."
@@ -507,7 +507,8 @@ same on all gateways. `tls://` encrypts, and `tls://line-4@nats-1.lan` names a u
     "Models and pipelines whose predictions are recorded. `*` stands for any text. See
 docs/guides/records.md."
     records.bytes_max: live "a size from 16MiB, for example \"10GiB\"" as InBytes, if |bytes| *bytes >= BYTES_MIN;
-    "Total size of records and their images on this machine. The oldest are deleted first."
+    "Total size of records and their images on this machine. At the limit, images are evicted
+and their records stay. See docs/operations/disk-space.md."
     records.days_max: live "a whole number from 1 to 3650", if |days| (1..=DAYS_MAX).contains(days);
     "Days after which a record is deleted."
     records.ok_image_share: live "a number from 0 to 1, for example 0.01", if |share| (0.0..=1.0).contains(share);

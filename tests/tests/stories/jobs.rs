@@ -121,6 +121,44 @@ async fn every_gateway_answers_for_every_job_while_its_keeper_is_there() {
 }
 
 #[tokio::test]
+async fn a_key_is_one_job_at_all_gateways_also_when_they_get_it_at_once() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let names = ["press", "weld", "saw"];
+    cluster.start_all(names.map(|name| Plan::up(name).set("jobs.disk_free_percent", 0))).await;
+    cluster.formed().await;
+    let document = |a: usize| json!({"model": "add", "input": {"a": [a], "b": [1]}}).to_string();
+    let submit = async |name: &str, key: usize, a: usize| {
+        let (path, body) = if key.is_multiple_of(2) {
+            ("/v1/predictions", document(a))
+        } else {
+            ("/v2/models/add/infer", sum(a).to_string())
+        };
+        let key = key.to_string();
+        let headers = [("prefer", "respond-async, wait=30"), ("idempotency-key", &key)];
+        eventually("no other submission is in progress", async || {
+            let response = cluster.http(name).post(path, &headers, body.as_bytes()).await.unwrap();
+            if response.status == 409 { Err(response.text()) } else { Ok(response) }
+        })
+        .await
+    };
+    for key in 0..30 {
+        let responses = futures_util::future::join_all(names.map(|name| submit(name, key, key))).await;
+        for response in &responses {
+            let json = response.json();
+            let sum =
+                if response.status == 201 { &json["output"]["sum"] } else { &json["outputs"][0]["data"][0] };
+            assert_eq!(sum.as_f64(), Some(key as f64 + 1.0), "{json}");
+            assert_eq!(response.header("location").unwrap(), responses[0].header("location").unwrap());
+        }
+    }
+    for name in names {
+        assert_eq!(submit(name, 0, 7).await.status, 422, "{name}");
+    }
+    let list = get(&mut cluster.http("press"), "/v1/predictions").await.json();
+    assert_eq!(list["results"].as_array().unwrap().len(), 30);
+}
+
+#[tokio::test]
 async fn a_key_names_one_request_however_often_it_is_sent() {
     let mut cluster = TestCluster::empty(&["add"]).await;
     cluster.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;

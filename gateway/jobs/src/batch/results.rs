@@ -50,6 +50,10 @@ pub(super) async fn chunk(
 ) -> Result<HttpResponse, Rejection> {
     let (lines, next) = read(jobs, batch, result_file, begin.unwrap_or(Position::LATEST)).await?;
     let reservation = service.shared().bodies.reserve(lines.len())?;
+    if next.is_none() && result_file == ResultFile::Output {
+        // If the store fails, the results are only kept longer.
+        drop(jobs.store.mark_delivered(lineside_jobs::Delivered::Batch(batch.number), crate::now()).await);
+    }
     let cursor =
         |next: Position| (CURSOR, HeaderValue::try_from(next.to_string()).expect("numbers are ASCII"));
     Ok(HttpResponse {

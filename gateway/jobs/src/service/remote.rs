@@ -17,7 +17,7 @@ use lineside_gateway_core::{
     transport::response::HttpResponse,
 };
 use lineside_jobs::{JobId, Owner, Position, UnixMs};
-use lineside_wire::{Fault, JobsAnswer, JobsRequest, NodeId, Standing};
+use lineside_wire::{Fault, JobsAnswer, JobsRequest, MemberRow, NodeId, Standing};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -134,12 +134,7 @@ pub(crate) async fn lists(service: &JobService, request: &JobRequest) -> Lists {
     if service.is_forwarded {
         return lists;
     }
-    let members = service.cluster().members().members;
-    let is_other = |node| Some(node) != service.own();
-    let gateways: Vec<_> = members
-        .into_iter()
-        .filter(|row| is_other(row.node) && row.member.as_ref().is_some_and(|member| member.gateway))
-        .collect();
+    let gateways = other_gateways(service);
     let deadline = Instant::now() + LIST_TIMEOUT;
     let request = to_wire(&service.caller, request);
     let calls = gateways.iter().map(|row| service.cluster().pass_on(row.node, request.clone(), deadline));
@@ -157,6 +152,14 @@ pub(crate) async fn lists(service: &JobService, request: &JobRequest) -> Lists {
         }
     }
     lists
+}
+
+pub(super) fn other_gateways(service: &JobService) -> Vec<MemberRow> {
+    let mut rows = service.cluster().members().members;
+    rows.retain(|row| {
+        Some(row.node) != service.own() && row.member.as_ref().is_some_and(|member| member.gateway)
+    });
+    rows
 }
 
 /// Returns the list position of a job, file or batch.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use lineside_jobs::{Notice, UnixMs};
+use lineside_jobs::{Delivered, Notice, UnixMs};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::{Instant, sleep, sleep_until, timeout},
@@ -148,6 +148,10 @@ pub(super) async fn deliver_notice<L: Link>(
     let is_reported = delivery == Delivery::NoReceiver && retry_at.is_some() && notice.attempt > 1;
     if !is_reported {
         record_delivery(&delivery, &notice.url, retry_at.is_some(), &response, state);
+    }
+    if delivery == Delivery::Confirmed {
+        // If the store fails, the result is only kept longer.
+        drop(state.store.mark_delivered(Delivered::Job(notice.job.id), lineside_jobs::now()).await);
     }
     settle(notice, retry_at, state).await;
     Ok(())

@@ -165,6 +165,10 @@ impl Table {
         now: UnixMs,
     ) -> Result<Vec<String>, StoreError> {
         let Some(job) = self.row(id)? else { return Ok(Vec::new()) };
+        // Nobody has fetched it here.
+        let undelivered = end.ended_at.filter(|_| answer.is_some());
+        let undelivered =
+            undelivered.map(|at| at.saturating_add(super::millis(self.limits.retention(end.status, false))));
         self.atomically(|table| {
             let files = table.delete_payload("answers", id)?;
             if let Some((answer, (body, written))) = answer {
@@ -179,7 +183,7 @@ impl Table {
                     end.status.as_str(),
                     end.started_at.map(sql),
                     end.ended_at.map(sql),
-                    end.expires_at.map(sql),
+                    end.expires_at.max(undelivered).map(sql),
                     serde_json::to_string(&end.attempts).expect("texts and numbers"),
                 ],
             )?;

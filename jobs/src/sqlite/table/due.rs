@@ -68,7 +68,7 @@ impl Table {
         // theirs, and only caps what is left of the retention.
         self.atomically(|table| {
             table.run(
-                "UPDATE jobs SET expires_at = min(expires_at + ?1, iif(status = 'failed', ?3, ?2)) \
+                "UPDATE jobs SET expires_at = min(expires_at + ?1, iif(status = 'failed', ?3, max(?2, ?3))) \
                  WHERE expires_at IS NOT NULL",
                 [step.max(0), result_end, failure_end],
             )?;
@@ -98,7 +98,7 @@ impl Table {
         self.run("UPDATE documents SET expires_at = ?1 WHERE expires_at < ?1", [sql(at)]).map(drop)
     }
 
-    /// Retains a batch's responses until its last job ends, and for the usual retention after that.
+    /// Retains a batch's responses for as long as its last one.
     fn keep_batches(&mut self, now: UnixMs) -> Result<(), StoreError> {
         let batches = {
             // The unary plus stops SQLite from scanning the jobs of all batches through the batch index.
@@ -109,12 +109,12 @@ impl Table {
             due.collect::<Result<Vec<_>, _>>()?
         };
         for batch in batches {
-            let ended: i64 = self.db.query_row(
-                "SELECT max(coalesce(ended_at, ?2)) FROM jobs WHERE batch = ?1",
-                params![batch, sql(now)],
+            let kept_until: i64 = self.db.query_row(
+                "SELECT max(iif(status = 'failed', ended_at + ?3, coalesce(expires_at, ?2 + ?3))) FROM jobs \
+                 WHERE batch = ?1",
+                [batch, sql(now), sql(millis(self.limits.results_for))],
                 |row| row.get(0),
             )?;
-            let kept_until = ended.saturating_add(sql(millis(self.limits.results_for)));
             if kept_until > sql(now) {
                 self.run(
                     "UPDATE jobs SET expires_at = ?2 WHERE batch = ?1 AND expires_at <= ?3",

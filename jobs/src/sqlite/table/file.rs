@@ -63,6 +63,8 @@ pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> 
     // Lets the file shrink when jobs are deleted. Only takes effect on a new file.
     db.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
     db.pragma_update_and_check(None, "journal_mode", "WAL", |_| Ok(()))?;
+    // The log grows while another program reads.
+    db.pragma_update_and_check(None, "journal_size_limit", 4 << 20, |_| Ok(()))?;
     db.pragma_update(None, "synchronous", "FULL")?;
     let is_short = std::fs::metadata(path).is_ok_and(|file| file.len() <= CHECKED_MAX);
     let check = if is_short { "PRAGMA quick_check(1)" } else { "SELECT 'ok' FROM sqlite_schema LIMIT 1" };

@@ -54,8 +54,18 @@ impl Table {
         Ok(jobs)
     }
 
-    pub(in crate::sqlite) fn find(&self, owner: &Owner, key: &str) -> Result<Option<Job>, StoreError> {
-        Ok(self.jobs("owner = ?1 AND idempotency_key = ?2", params![owner.as_bytes(), key])?.pop())
+    pub(in crate::sqlite) fn find(
+        &self,
+        owner: &Owner,
+        key: &str,
+        fingerprint: Option<[u8; 32]>,
+    ) -> Result<Option<Job>, StoreError> {
+        let Some((number, before)) = self.by_key(owner, key)? else { return Ok(None) };
+        let id = JobId { member: self.member, number };
+        if fingerprint.is_some_and(|fingerprint| fingerprint != before) {
+            return Err(StoreError::KeyReused(id));
+        }
+        self.row(id)
     }
 
     /// Lists an owner's unfinished jobs.

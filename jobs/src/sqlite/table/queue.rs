@@ -1,6 +1,5 @@
 //! The lifecycle of a job: submission, attempts and completion.
 
-use aws_lc_rs::digest;
 use rusqlite::{OptionalExtension as _, params};
 
 use super::{
@@ -8,7 +7,7 @@ use super::{
     rows::{self, sql},
 };
 use crate::{
-    Ended, Job, JobId, NewJob, Owner, Request, Status, StoreError, Ticket, UnixMs, head::RequestHead,
+    Delivered, Ended, Job, JobId, NewJob, Owner, Status, StoreError, Ticket, UnixMs, head::RequestHead,
     job::rank,
 };
 
@@ -21,15 +20,11 @@ impl Table {
         (body, written): (Body, FileGuard),
         now: UnixMs,
     ) -> Result<Job, StoreError> {
-        let fingerprint = job.idempotency_key.as_ref().map(|_| fingerprint(&job.request));
+        let fingerprint = job.idempotency_key.as_ref().map(|_| job.request.fingerprint());
         if let Some(key) = &job.idempotency_key
-            && let Some((number, before)) = self.by_key(&job.owner, key)?
+            && let Some(job) = self.find(&job.owner, key, fingerprint)?
         {
-            let id = JobId { member: self.member, number };
-            if fingerprint != Some(before) {
-                return Err(StoreError::KeyReused(id));
-            }
-            return self.row(id)?.ok_or_else(|| StoreError::Broken("a job vanished".to_owned()));
+            return Ok(job);
         }
         self.check_room(body.len())?;
         let change = self.next_change();
@@ -228,8 +223,7 @@ impl Table {
         attempts: &str,
         now: UnixMs,
     ) -> Result<(), StoreError> {
-        let retention =
-            if status == Status::Failed { self.limits.failures_for } else { self.limits.results_for };
+        let retention = self.limits.retention(status, job.custom_id.is_some());
         self.run(
             "UPDATE jobs SET status = ?2, ended_at = ?3, expires_at = ?4, attempts = ?5, lease_until = NULL, \
              copy = CASE copy WHEN 'put' THEN 'again' ELSE iif(copy IS NULL, NULL, 'end') END \
@@ -246,6 +240,29 @@ impl Table {
         self.changed(job.id).map(drop)
     }
 
+    pub(in crate::sqlite) fn mark_delivered(
+        &mut self,
+        delivered: Delivered,
+        now: UnixMs,
+    ) -> Result<UnixMs, StoreError> {
+        let expires_at = now.saturating_add(millis(self.limits.results_for));
+        let (filter, number) = match delivered {
+            Delivered::Job(id) => ("number = ?1 AND batch IS NULL", id.number),
+            Delivered::Batch(batch) => ("batch = ?1", batch),
+        };
+        let statement = format!(
+            "UPDATE jobs SET expires_at = ?2 WHERE {filter} AND status <> 'failed' AND expires_at > ?2 RETURNING number"
+        );
+        let values = [number.cast_signed(), sql(expires_at)];
+        let first: Option<i64> =
+            self.db.prepare_cached(&statement)?.query_row(values, |row| row.get(0)).optional()?;
+        if let Some(number) = first {
+            // The runner learns of the earlier expiry.
+            self.queue_broadcast(JobId { member: self.member, number: number.cast_unsigned() })?;
+        }
+        Ok(expires_at)
+    }
+
     pub(super) fn delete(&mut self, job: &Job) -> Result<Vec<String>, StoreError> {
         let files =
             [self.delete_payload("requests", job.id)?, self.delete_payload("answers", job.id)?].concat();
@@ -257,15 +274,6 @@ impl Table {
         self.used.jobs = self.used.jobs.saturating_sub(1);
         Ok(files)
     }
-}
-
-/// Hashes a request for idempotency checks. Headers are excluded, because proxies change them.
-fn fingerprint(request: &Request) -> [u8; 32] {
-    let mut hash = digest::Context::new(&digest::SHA256);
-    for part in [request.method.as_bytes(), b" ", request.target.as_bytes(), b"\n", &request.body] {
-        hash.update(part);
-    }
-    hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 fn job_attempts(job: &Job) -> String {

@@ -10,7 +10,7 @@ const SHARDS_MAX: usize = 16;
 
 /// Returns the gateway's effective settings. With `with_models`, it leaves cores and memory to this process's models.
 pub fn gateway_config(config: &Config, with_models: bool) -> GatewayConfig {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
+    let cores = lineside_disk::cpu::cores().get();
     let default_shards = if with_models { 1 } else { cores.min(SHARDS_MAX) };
     let default_shards = u32::try_from(default_shards).ok().and_then(NonZeroU32::new);
     // With a higher limit, a burst of uploads would get the process killed instead of causing a 503.
