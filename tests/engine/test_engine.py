@@ -1,5 +1,6 @@
 """Jobs that survive their machine: what was taken ends once, whatever burns."""
 
+import concurrent.futures
 import threading
 import time
 
@@ -7,6 +8,7 @@ import pytest
 from cluster import ADD, JobCluster, add, later
 from harness import certificate
 from servers import OLD_NATS, NatsCluster
+from slow_link import SlowLink
 
 
 @pytest.mark.full
@@ -108,6 +110,21 @@ def test_one_server_keeps_one_copy_and_is_not_called_a_cluster(tmp_path):
         servers.start(), cluster.start()
         assert cluster.copies() == {1}
         assert cluster.submit("press", [add(1.0)])[0]["durability"] == "server"
+
+
+@pytest.mark.full
+def test_large_jobs_cross_a_slow_link_and_so_does_the_next(tmp_path):
+    with NatsCluster(tmp_path / "nats", "a") as servers, SlowLink(int(servers.urls[0].rsplit(":")[-1])) as link:
+        servers.start()
+        with JobCluster(tmp_path, [f"nats://127.0.0.1:{link.port}"], ["press"]) as cluster:
+            cluster.start(), cluster.copies()
+            post = lambda body: cluster["press"].post(ADD, body, {"Prefer": "respond-async"})
+            bodies = [add(1.0) + " " * 1_500_000] * 2
+            with concurrent.futures.ThreadPoolExecutor() as threads:
+                responses = [*threads.map(post, bodies), post(add(1.0))]
+            assert [response.status for response in responses] == [202] * 3, [response.json() for response in responses]
+            assert {response.json()["durability"] for response in responses} == {"server"}
+            assert "job replication" not in cluster["press"].log_file.read_text()
 
 
 def test_a_server_with_tls_wants_a_password(tmp_path):

@@ -55,6 +55,8 @@ mod redis;
 mod request;
 mod server;
 mod session;
+#[cfg(any(feature = "mqtt", feature = "redis"))]
+mod stall;
 mod validation;
 
 pub use config::{BrokerConfig, Finished, Kind, SaslMechanism};

@@ -23,6 +23,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -35,6 +36,7 @@ use crate::{
     hash::hash,
     server::{Server, Stream, password},
     session::{CONNECT_TIMEOUT, LinkError},
+    stall::StallTimeout,
 };
 
 /// The plaintext and TLS schemes, with their default ports.
@@ -48,6 +50,9 @@ const GROUP: &str = "lineside";
 
 /// The keep-alive interval: an idle connection is pinged after this many seconds.
 const KEEP_ALIVE_SECONDS: u16 = 15;
+
+/// How long the broker may be silent after a packet. It exceeds the keep-alive, since not every packet has a response.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NO_SHARED_SUBSCRIPTIONS: &str = "the broker has no shared subscriptions, so no request would arrive: set \
     shared = false in this [[brokers]] table, on one member only, as each such member runs every request";
@@ -161,6 +166,11 @@ impl Connector {
         let stream = self.server.connect(self.tls).await?;
         self.is_reached.store(true, Relaxed);
         Ok(stream)
+    }
+
+    /// Connects for messages of any size. The reader must then not await its pings, which wait behind those.
+    async fn connect_for_requests(self) -> io::Result<Box<dyn Stream>> {
+        Ok(Box::new(StallTimeout::new(self.connect().await?, STALL_TIMEOUT)))
     }
 }
 

@@ -92,7 +92,8 @@ async fn open(config: &BrokerConfig, reader: &mut JoinSet<LinkError>) -> Result<
         login = login.set_password(password(config.password_file.as_deref()).map_err(LinkError)?);
     }
     let stream = server.connect(server.tls(config).map_err(LinkError)?).await.map_err(link_error)?;
-    let options = AsyncConnectionConfig::new().set_response_timeout(Some(RESPONSE_TIMEOUT));
+    let options = AsyncConnectionConfig::new().set_response_timeout(None);
+    let stream = crate::stall::StallTimeout::new(stream, RESPONSE_TIMEOUT);
     let (client, driver) = Client::new_with_config(&login, stream, options).await.map_err(link_error)?;
     reader.spawn(async {
         driver.await;

@@ -30,7 +30,7 @@ use crate::{
 const INLINE_MAX: usize = 64 << 10;
 
 /// The piece size for larger bodies: half of the NATS message limit.
-const PIECE_BYTES: usize = 512 << 10;
+pub(super) const PIECE_BYTES: usize = 512 << 10;
 
 const PIECES_IN_FLIGHT_MAX: usize = 4;
 

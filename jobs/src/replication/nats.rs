@@ -4,6 +4,7 @@
 //! deduplicate.
 
 mod connection;
+mod timeouts;
 
 use std::{
     error::Error as _,
@@ -22,13 +23,14 @@ use futures_util::TryStreamExt as _;
 use lineside_wire::ClusterId;
 use tokio::time::{Instant, sleep};
 
-use super::{NatsConfig, Record, ReplicaStore, ReplicationError, ReplicationStatus, Reply};
+use self::timeouts::Timeouts;
+use super::{
+    NatsConfig, Record, ReplicaStore, ReplicationError, ReplicationStatus, Reply, copies::PIECE_BYTES,
+};
 
 /// How long an operation is retried: an election takes up to five seconds. Once an outage has lasted this long,
 /// operations fail fast.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -42,6 +44,7 @@ pub(super) struct Nats {
     /// The prefix of the stream's subjects.
     prefix: String,
     link: RwLock<Link>,
+    timeouts: Timeouts,
 }
 
 /// The client handles for requests to the stream.
@@ -78,6 +81,7 @@ impl Nats {
             name: format!("lineside-jobs-{cluster}"),
             prefix: format!("lineside.jobs.{cluster}"),
             link: RwLock::new(link),
+            timeouts: Timeouts::default(),
         }
     }
 
@@ -128,17 +132,18 @@ impl Nats {
         Ok(link.handle.clone())
     }
 
-    /// Retries `operation` until it succeeds or [`RETRY_TIMEOUT`] expires.
+    /// Retries `operation`, which moves up to `bytes`, until it succeeds or [`RETRY_TIMEOUT`] expires.
     async fn retry<T, F: Future<Output = Result<T, String>>>(
         &self,
+        bytes: usize,
         operation: impl Fn(Stream) -> F,
     ) -> Result<T, ReplicationError> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             if let Some(Handle { stream, .. }) = self.handle(deadline)? {
-                match operation(stream).await {
-                    Ok(response) => return Ok(response),
-                    Err(error) => tracing::debug!(error, "retrying a NATS request"),
+                match self.timeouts.run(bytes, operation(stream)).await.transpose() {
+                    Ok(Some(response)) => return Ok(response),
+                    failure => tracing::debug!(error = failure.err(), "retrying a NATS request"),
                 }
             }
             sleep(RETRY_DELAY).await;
@@ -164,7 +169,7 @@ impl Nats {
         expected: Option<u64>,
         keep_for: Option<Duration>,
     ) -> Result<u64, ReplicationError> {
-        let id = format!("{:032x}", rand::random::<u128>());
+        let (id, bytes) = (format!("{:032x}", rand::random::<u128>()), value.len());
         let mut message = PublishMessage::build().payload(value).message_id(&id).expected_stream(&self.name);
         if let Some(expected) = expected {
             message = message.expected_last_subject_sequence(expected);
@@ -178,17 +183,14 @@ impl Nats {
         loop {
             let handle = self.handle(deadline).map_err(|error| refused.take().unwrap_or(error))?;
             if let Some(Handle { context, .. }) = handle {
-                let sent = context.send_publish(subject.clone(), message.clone()).await;
-                let stored = match sent {
-                    Ok(stored) => stored.await,
-                    Err(error) => Err(error),
-                };
-                match stored {
+                let send = async { context.send_publish(subject.clone(), message.clone()).await?.await };
+                let stored = self.timeouts.run(bytes, send).await;
+                match stored.unwrap_or_else(|| Err(PublishErrorKind::TimedOut.into())) {
                     Ok(stored) => return Ok(stored.sequence),
                     Err(error) if error.kind() == PublishErrorKind::WrongLastSequence => {
                         // The conflicting write may be an earlier attempt whose acknowledgement was lost.
                         let latest = if is_retry {
-                            self.retry(|stream| Self::latest(stream, subject.clone())).await?
+                            self.retry(bytes, |stream| Self::latest(stream, subject.clone())).await?
                         } else {
                             None
                         };
@@ -231,7 +233,7 @@ impl ReplicaStore for Nats {
         let subject = self.subject(&key);
         // Pieces of large bodies are immutable, so any replica that has them can serve the read.
         let is_piece = !key.ends_with(".head") && !key.starts_with("member.");
-        Box::pin(self.retry(move |stream| {
+        Box::pin(self.retry(if is_piece { PIECE_BYTES } else { 0 }, move |stream| {
             let subject = subject.clone();
             async move {
                 if is_piece {
@@ -260,7 +262,7 @@ impl ReplicaStore for Nats {
 
     fn remove(&self, key_prefix: String) -> Reply<'_, ()> {
         let filter = format!("{}.>", self.subject(&key_prefix));
-        Box::pin(self.retry(move |stream| {
+        Box::pin(self.retry(0, move |stream| {
             let purge = stream.purge().filter(filter.clone());
             async move { purge.await.map(drop).map_err(|error| error.to_string()) }
         }))
@@ -268,7 +270,7 @@ impl ReplicaStore for Nats {
 
     fn keys(&self, filter: String) -> Reply<'_, Vec<String>> {
         let filter = self.subject(&filter);
-        Box::pin(self.retry(move |stream| {
+        Box::pin(self.retry(PIECE_BYTES, move |stream| {
             let filter = filter.clone();
             async move {
                 let subjects = stream.info_with_subjects(filter).await.map_err(|error| error.to_string())?;

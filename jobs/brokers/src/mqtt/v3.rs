@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use rumqttc_v4::{
-    AckMode, AsyncClient, Event, EventLoop, LastWill, MqttOptions, Packet, Publish, PublishOptions, QoS,
+    AckMode, AsyncClient, Event, EventLoop, LastWill, MqttOptions, Outgoing, Packet, Publish, PublishOptions,
+    QoS,
 };
 
 use super::{
@@ -35,7 +36,11 @@ pub(crate) async fn connect(
     let (endpoint, id) = (endpoint(config)?, client_id(config, member, &topics));
     let mut options = options(endpoint.clone(), id.clone());
     options.set_last_will(will);
-    let (client, events) = AsyncClient::builder(options).capacity(256).try_build().map_err(link_error)?;
+    let connector = endpoint.0.clone();
+    options.set_socket_connector(move |_, _| connector.clone().connect_for_requests());
+    let (client, mut events) = AsyncClient::builder(options).capacity(256).try_build().map_err(link_error)?;
+    // This also limits the time to send a whole message.
+    events.network_options.set_connection_timeout(u32::MAX.into());
     let (inbox, messages) = Inbox::new(&topics.requests, health);
     let overrun = inbox.overrun();
     let setup = async {
@@ -93,6 +98,10 @@ async fn read(
                 // A request disproves the probe's finding, which is wrong if an ACL hides only the probe's shared
                 // topic.
                 health.problem(probe::UNSHARED_PROBLEM, None);
+            }
+            // The stream's own timeout replaces the wait for the response.
+            Ok(Event::Outgoing(Outgoing::PingReq)) => {
+                drop(events.state.handle_incoming_packet(Packet::PingResp));
             }
             Ok(_) => {}
             Err(error) => return link_error(error),

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 use rumqttc_v5::{
     AckMode, AsyncClient, ConnectProperties, ConnectionError, Event, EventLoop, LastWill, MqttOptions,
-    Packet, PersistedAckMode, PersistedSession, PubAckReason, Publish, PublishOptions, PublishProperties,
-    PublishResult, QoS, SessionStore, SessionStoreError, SessionStoreKey,
+    Outgoing, Packet, PersistedAckMode, PersistedSession, PubAckReason, Publish, PublishOptions,
+    PublishProperties, PublishResult, QoS, SessionStore, SessionStoreError, SessionStoreKey,
 };
 
 use super::{
@@ -86,7 +86,7 @@ fn options(config: &BrokerConfig, member: &Member, topics: &Topics) -> Result<Mq
     if let Some((user, password)) = login {
         options.set_credentials(user, password);
     }
-    options.set_socket_connector(move |_, _| connector.clone().connect());
+    options.set_socket_connector(move |_, _| connector.clone().connect_for_requests());
     Ok(options)
 }
 
@@ -153,6 +153,10 @@ async fn read(
             }
             Ok(Event::Incoming(Packet::Disconnect(why))) => {
                 return LinkError(format!("it ended the connection: {:?}", why.reason_code));
+            }
+            // The stream's own timeout replaces the wait for the response.
+            Ok(Event::Outgoing(Outgoing::PingReq)) => {
+                drop(events.state.handle_incoming_packet(Packet::PingResp));
             }
             Ok(_) => {}
             Err(error) if connected.is_awaited() && is_version_mismatch(&error) => {

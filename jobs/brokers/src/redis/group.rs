@@ -26,7 +26,7 @@ const PREFETCH: usize = 16;
 /// How long a read blocks on the server if there are no new requests.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the server has to respond before the connection counts as lost.
+/// How long the server may be silent after a command before the connection counts as lost.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How often a member renews its pending entries, and looks for those that others have abandoned.

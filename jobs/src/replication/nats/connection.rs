@@ -14,7 +14,7 @@ use async_nats::{
 use lineside_certs::{outside_client_config, system_roots};
 use tokio::time::{Instant, sleep};
 
-use super::{Handle, Nats, REQUEST_TIMEOUT};
+use super::{Handle, Nats, timeouts::REQUEST_TIMEOUT};
 use crate::replication::{
     Replica, ReplicaState,
     address::{Address, NatsConfig, Password},
@@ -23,8 +23,8 @@ use crate::replication::{
 /// The interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Three missed pings close the connection, since a failed machine does not close it itself.
-const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// Long enough to leave the decision to [`super::Timeouts`].
+const LIBRARY_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// How long a replica may lag before that is reported. Brief lag is normal on a busy machine.
 const LAG_TOLERANCE: Duration = Duration::from_secs(10);
@@ -153,8 +153,15 @@ impl Nats {
     async fn probe(&self, Connected { config, client, context, .. }: &Connected) -> Result<Health, String> {
         let server = client.server_info();
         check_version(&server)?;
-        let stream = self.open(context, &server, config).await?;
-        assess(Handle { context: context.clone(), stream }, config)
+        let Some(stream) = self.timeouts.run(0, self.open(context, &server, config)).await else {
+            // A failed machine does not close its connections. Pings would also close one that is only slow.
+            drop(client.force_reconnect().await);
+            return Err(format!(
+                "the servers in {} do not respond in time: they have no majority, or the link is below 1 Mbit/s",
+                config.setting()
+            ));
+        };
+        assess(Handle { context: context.clone(), stream: stream? }, config)
     }
 
     /// Opens this cluster's job stream, creating it if necessary.
@@ -219,7 +226,7 @@ impl Nats {
 impl Connected {
     async fn new(config: &Arc<NatsConfig>) -> Result<Self, String> {
         let client = connect(config).await?;
-        let context = ContextBuilder::new().timeout(REQUEST_TIMEOUT).build(client.clone());
+        let context = ContextBuilder::new().timeout(LIBRARY_TIMEOUT).build(client.clone());
         Ok(Self { config: Arc::clone(config), client, context, cut_off: CutOff::default() })
     }
 }
@@ -264,8 +271,7 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
         .ignore_discovered_servers()
         .max_reconnects(RECONNECTS_MAX)
         .connection_timeout(REQUEST_TIMEOUT)
-        .request_timeout(Some(REQUEST_TIMEOUT))
-        .ping_interval(PING_INTERVAL)
+        .request_timeout(Some(LIBRARY_TIMEOUT))
         .reconnect_delay_callback(|tries| {
             POLL_INTERVAL.min(Duration::from_millis(100) * u32::try_from(tries).unwrap_or(10))
         });
