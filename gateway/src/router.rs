@@ -18,7 +18,7 @@ use lineside_gateway_core::{
     },
     cluster::Change,
     endpoints::{
-        Endpoint, NO_ROUTE, Operation, RerankApi, Route,
+        Endpoint, JobAction, NO_ROUTE, Operation, RerankApi, Route,
         health::{self, ProbeQuery},
     },
     errors::{Rejection, shown_name},
@@ -363,7 +363,11 @@ fn admit<'c>(
     // Only authorised inferences count against a model's rate limit.
     let model =
         route.model().filter(|_| operation.permission == Some(Permission::Infer) && permitted.is_ok());
-    if operation.is_charged() {
+    let is_lookup = matches!(
+        operation.endpoint,
+        Endpoint::ModelMetadata | Endpoint::Jobs(JobAction::Get) | Endpoint::Rpc
+    ) && head.headers.contains_key(headers::LOOKUP);
+    if operation.is_charged() && !(is_lookup && shared.limits.charge_lookup(caller)) {
         shared.charge(&**cluster, caller, Cost { model, ..Cost::ONE }, left)?;
     } else {
         shared.limits.report(caller, left);

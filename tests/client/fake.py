@@ -65,7 +65,8 @@ def forward(member, deliver=True):
     def step(handler):
         response = request(member.http, handler.command, handler.path, handler.body, dict(handler.headers))
         if deliver:
-            respond(response.status, response.body, response.headers)(handler)
+            headers = {name: value for name, value in response.headers.items() if name.lower() != "transfer-encoding"}
+            respond(response.status, response.body, headers)(handler)
 
     return step
 

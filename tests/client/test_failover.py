@@ -3,6 +3,7 @@
 import asyncio
 import json
 import multiprocessing
+import socket
 import threading
 import time
 import uuid
@@ -352,3 +353,34 @@ def test_closing_a_stream_closes_its_connection(connect, fake):
     assert not closed.is_set()
     stream.close()
     assert closed.wait(30)
+
+
+def test_bookkeeping_takes_no_token_of_a_slow_key(connect, press):
+    key = press.command("keys", "create", "--name", uuid.uuid4().hex, "--rate", "5/day", "--burst", "2")["key"]
+    marked = {"X-Api-Key": key, "X-Lineside-Lookup": "1"}
+    press.wait_until(lambda: press.fetch("/v2/models/add", headers=marked))
+    client = connect(url(press), api_key=key, timeout=5)
+    assert client.infer("add", {"a": [1], "b": [2]})["sum"].tolist() == [3]
+    assert client.wait_job(client.submit_job("add", addends()).id).output["sum"] == 3
+    assert len(client.gateways) > 1
+    failure(lineside.RateLimited, lambda: add(client))
+    call = {"jsonrpc": "2.0", "id": 1, "method": "models.list"}
+    assert httpx.post(f"{url(press)}/rpc", json=call, headers=marked).json()["error"]["data"]["name"] == "RATE_LIMITED"
+
+
+def test_the_timeout_holds_during_a_slow_upload(connect):
+    def read_slowly():
+        with listener.accept()[0] as connection:
+            while not is_over.wait(0.01) and connection.recv(16 << 10):
+                pass
+
+    is_over = threading.Event()
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as thread:
+        thread.submit(read_slowly)
+        client, began = connect(f"http://127.0.0.1:{listener.getsockname()[1]}", discover=False), time.monotonic()
+        try:
+            # It would take a minute.
+            failure(lineside.DeadlineExceeded, lambda: client.predict("color", bytes(100 << 20), timeout=2))
+        finally:
+            is_over.set()
+        assert time.monotonic() - began < 30

@@ -8,9 +8,10 @@ from dataclasses import asdict
 import lineside_client as lineside
 import numpy as np
 import openai
+import pandas as pd
 import pytest
 import tritonclient.http as triton
-from fake import forward
+from fake import forward, respond
 from harness import ROOT, random_seed, request
 from lineside_client import Tensor
 from lineside_client._image import encode
@@ -68,6 +69,44 @@ def test_predict_sends_the_part_number(connect, fake, press):
     gateway = fake(forward(press))
     assert connect(gateway.url, discover=False).predict("surface-defects", SCRATCH, part="A&7/é").verdict == "NOK"
     assert gateway.requests[0].path.endswith("/predict?part=A%267%2F%C3%A9")
+
+
+def test_a_request_carries_its_id_and_its_trace(connect, fake, press):
+    gateway, trace = fake(forward(press)), f"00-{'1' * 32}-{'2' * 16}-01"
+    client = connect(gateway.url, discover=False)
+    client.predict("surface-defects", SCRATCH, request_id="part-7", traceparent=trace)
+    client.embed("embed", "hot", request_id="part-7", traceparent=trace)
+    client.generate("talk", "hello", max_tokens=1, request_id="part-7", traceparent=trace)
+    client.submit_job("add", ADDENDS, request_id="part-7", traceparent=trace)
+    assert {(one.headers["X-Request-Id"], one.headers["traceparent"]) for one in gateway.requests} == {("part-7", trace)}
+    assert connect(f"http://{press.http}").infer("add", ADDENDS, request_id="part-8").request_id == "part-8"
+    with pytest.raises(ValueError, match="request_id"):
+        client.infer("add", ADDENDS, request_id="part 9")
+
+
+def test_a_data_frame_is_a_table(client):
+    rows = [{"pressure": 3, "temperature": 70.5}, {"pressure": 9, "temperature": 20.0}]
+    assert client.predict("table-classes", pd.DataFrame(rows)) == client.predict("table-classes", {"rows": rows})
+    job = client.wait_job(client.submit_job("table-classes", pd.DataFrame(rows)).id)
+    assert job.output["rows"] == client.predict("table-classes", {"rows": rows}).raw["rows"]
+
+
+def test_a_data_frame_gives_each_input_a_column_and_its_gaps_are_null(client, connect, fake):
+    columns = {"pressure": [3, 9], "temperature": [70, 20]}
+    labels = lambda inputs: client.infer("table-classes", inputs, outputs=["output_label"])["output_label"].tolist()
+    assert labels(pd.DataFrame(columns)) == labels({name: [[value] for value in column] for name, column in columns.items()})
+    gateway = fake(respond(200, {"model_name": "table", "model_version": "1"}))
+    frame = pd.DataFrame({"number": [1.5, None], "flag": pd.array([True, None], "boolean"), "text": [None, "a"]})
+    connect(gateway.url, discover=False).predict("table", frame)
+    rows = [{"number": 1.5, "flag": True, "text": None}, {"number": None, "flag": None, "text": "a"}]
+    assert json.loads(gateway.requests[0].body) == {"rows": rows}
+
+
+def test_a_model_without_label_names_has_indices(connect, fake):
+    found = {"index": 2, "score": 0.5}
+    response = {"model_name": "timm", "model_version": "1", "labels": [found], "boxes": [found | {"box": [0, 0, 1, 1]}]}
+    result = connect(fake(respond(200, response)).url, discover=False).predict("timm", SCRATCH)
+    assert [(one.label, one.index) for one in [*result.labels, *result.boxes]] == [(None, 2)] * 2
 
 
 def test_numpy_values_are_sent_as_json(client):

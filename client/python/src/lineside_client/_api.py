@@ -10,12 +10,12 @@ import re
 import uuid
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
 from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import httpx
 
-from ._convert import has_datatype, to_tensors
+from ._convert import frame_rows, has_datatype, is_frame, to_tensors
 from ._errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -26,7 +26,7 @@ from ._errors import (
     Unavailable,
     from_response,
 )
-from ._failover import BACKOFF_MAX_S, LOG, Emit, Failover, Flow, Read, Request, Sleep
+from ._failover import BACKOFF_MAX_S, LOG, LOOKUP, Emit, Failover, Flow, Read, Request, Sleep
 from ._image import Channels, PilImage, encode, is_pil_image
 from ._results import Embeddings, Generation, Inference, Job, JobPage, JobStatus, Json, Model, Prediction, Usage
 from ._tensor import Tensor
@@ -49,7 +49,7 @@ UNSUPPORTED_OPTIONS = {"n", "logprobs", "top_logprobs", "stream", "stream_option
 
 
 class Api:
-    """In every method, `timeout` is in seconds and replaces the client's."""
+    """In every method, `timeout` is in seconds and replaces the client's. `request_id` and `traceparent` are those headers."""
 
     def __init__(self, failover: Failover, timeout: float) -> None:
         self.failover, self.timeout = failover, _seconds(timeout)
@@ -76,19 +76,26 @@ class Api:
         threshold: float | None = None,
         heatmap: bool = False,
         part: str | None = None,
+        request_id: str | None = None,
+        traceparent: str | None = None,
         timeout: float | None = None,
     ) -> Flow[Prediction]:
         """Runs a model on an image: a path, a file's bytes, an open file, a PIL image or a numpy array.
 
-        A colour array needs `channels`, which is "BGR" for OpenCV. A dict is JSON, for texts and tables.
+        A colour array needs `channels`, which is "BGR" for OpenCV. A dict is JSON, and a data frame a table.
         """
         query = _query(top_k=top_k, threshold=threshold, heatmap="true" if heatmap else None, part=part)
         request = self._request("POST", f"{_model_path(model, version)}/predict{query}", timeout, runs_model=True)
+        request.headers = _ids(request_id, traceparent)
         if isinstance(image, Mapping):
             _set_json(request, image)
+        elif is_frame(image):
+            _set_json(request, {"rows": frame_rows(image)})
         else:
             request.body = encode(image, channels)
-        return self.failover.fetch(request, lambda _, body: Prediction.from_json(json.loads(body)))
+        return self.failover.fetch(
+            request, lambda headers, body: Prediction.from_json(json.loads(body), headers.get("x-request-id"))
+        )
 
     def infer(
         self,
@@ -98,14 +105,19 @@ class Api:
         version: str | int | None = None,
         outputs: Sequence[str] = (),
         parameters: Mapping[str, bool | int | float | str] | None = None,
+        request_id: str | None = None,
+        traceparent: str | None = None,
         timeout: float | None = None,
     ) -> Flow[Inference]:
         """Runs a model on lists, numpy arrays or tensors by name. Without `outputs`, all are returned.
 
         Lists and arrays are converted to the model's datatypes. Floats are rounded, and any other change raises `ValueError`.
+        A data frame in place of `inputs` gives each input its column, with the shape [rows, 1].
         """
         path, left = _model_path(model, version), self.timeout if timeout is None else _seconds(timeout)
-        deadline = self.failover.clock() + left
+        deadline, ids = self.failover.clock() + left, _ids(request_id, traceparent)
+        if is_frame(frame := cast(Any, inputs)):
+            inputs = {name: frame[name].to_numpy().reshape(-1, 1) for name in frame.columns}
         # A data frame has no single dtype, and its `values` is no method.
         inputs = {name: value.to_numpy() if hasattr(value, "to_numpy") else value for name, value in inputs.items()}
         datatypes = self._datatypes.get(path)
@@ -120,7 +132,7 @@ class Api:
             tensors = yield from self._look_up_and_convert(path, inputs, deadline)
             left = self._left(deadline)
         try:
-            return (yield from self._infer(path, tensors, outputs, parameters, left))
+            return (yield from self._infer(path, tensors, outputs, parameters, left, ids))
         except InvalidRequest as error:
             is_converted = not all(isinstance(value, Tensor) for value in inputs.values())
             if (error.code, error.executed) != ("INVALID_PARAMS", "no") or not is_converted:
@@ -128,26 +140,57 @@ class Api:
             current = yield from self._look_up_and_convert(path, inputs, deadline)
             if all(current[name].datatype == sent.datatype for name, sent in tensors.items()):
                 raise
-        return (yield from self._infer(path, current, outputs, parameters, self._left(deadline)))
+        return (yield from self._infer(path, current, outputs, parameters, self._left(deadline), ids))
 
     def embed(
-        self, /, model: str, texts: str | Sequence[str], *, timeout: float | None = None, **options: Any
+        self,
+        /,
+        model: str,
+        texts: str | Sequence[str],
+        *,
+        request_id: str | None = None,
+        traceparent: str | None = None,
+        timeout: float | None = None,
+        **options: Any,
     ) -> Flow[Embeddings]:
         """Turns texts into vectors. `options` are fields of `/v1/embeddings`, such as `dimensions` and `prompt_name`."""
         request = self._request("POST", "/v1/embeddings", timeout, runs_model=True)
+        request.headers = _ids(request_id, traceparent)
         _set_json(request, dict(model=model, input=_strings(texts), encoding_format="float", **options))
         return self.failover.fetch(request, _embeddings)
 
-    def generate(self, /, model: str, prompt: Prompt, *, timeout: float | None = None, **options: Any) -> Flow[Generation]:
+    def generate(
+        self,
+        /,
+        model: str,
+        prompt: Prompt,
+        *,
+        request_id: str | None = None,
+        traceparent: str | None = None,
+        timeout: float | None = None,
+        **options: Any,
+    ) -> Flow[Generation]:
         """Has a language model respond to a user's text, or to a list of messages.
 
         `options` are fields of `/v1/chat/completions`, such as `max_tokens`. The timeout applies to each token.
         """
-        return Generation.join((yield from self._generate(model, prompt, timeout, options, is_streamed=False)))
+        return Generation.join(
+            (yield from self._generate(model, prompt, timeout, options, _ids(request_id, traceparent), is_streamed=False))
+        )
 
-    def generate_stream(self, /, model: str, prompt: Prompt, *, timeout: float | None = None, **options: Any) -> Flow[object]:
+    def generate_stream(
+        self,
+        /,
+        model: str,
+        prompt: Prompt,
+        *,
+        request_id: str | None = None,
+        traceparent: str | None = None,
+        timeout: float | None = None,
+        **options: Any,
+    ) -> Flow[object]:
         """Like `generate`, but yields the parts as they come. Closing the iterator cancels the request."""
-        return self._generate(model, prompt, timeout, options, is_streamed=True)
+        return self._generate(model, prompt, timeout, options, _ids(request_id, traceparent), is_streamed=True)
 
     def submit_job(
         self,
@@ -157,6 +200,8 @@ class Api:
         *,
         channels: Channels | None = None,
         idempotency_key: str | None = None,
+        request_id: str | None = None,
+        traceparent: str | None = None,
         timeout: float | None = None,
         **options: Any,
     ) -> Flow[Job]:
@@ -168,11 +213,12 @@ class Api:
         key = uuid.uuid4().hex if idempotency_key is None else idempotency_key
         if not re.fullmatch(r"[!#-~]{1,255}", key):
             raise ValueError("idempotency_key must have 1 to 255 visible ASCII characters, without quotes")
+        inputs = {"rows": frame_rows(inputs)} if is_frame(inputs) else inputs
         encoded = {name: _job_input(value, channels if name == "image" else None) for name, value in inputs.items()}
         request = self._request("POST", "/v1/predictions", timeout)
         _set_json(request, dict(model=model, input=encoded, **options))
-        request.headers["Idempotency-Key"] = key
-        return self._submit(request, is_repeat=idempotency_key is not None)
+        request.headers |= {"Idempotency-Key": key, **_ids(request_id, traceparent)}
+        return self._submit(request)
 
     def get_job(self, job_id: str, *, timeout: float | None = None) -> Flow[Job]:
         """Returns a job as it is now."""
@@ -205,7 +251,7 @@ class Api:
                 message = f"job {job_id} has not ended within {timeout} s, and is not cancelled"
                 raise DeadlineExceeded(message, "DEADLINE_EXCEEDED_RUNNING", retryable=True) from outage
             query = _query(after=job.raw["revision"], wait_ms=math.ceil(min(left, POLL_S) * 1000)) if job else ""
-            request = Request("GET", _job_path(job_id) + query, min(left, POLL_S + self.timeout))
+            request = Request("GET", _job_path(job_id) + query, min(left, POLL_S + self.timeout), headers=dict(LOOKUP))
             try:
                 job, outage = (yield from self.failover.fetch(request, _job)), None
             except (Unavailable, DeadlineExceeded) as error:
@@ -251,7 +297,7 @@ class Api:
         return to_tensors(inputs, datatypes)
 
     def _look_up(self, path: str, deadline: float, is_needed: bool) -> Flow[Model]:
-        request = Request("GET", path, min(self._left(deadline) / 2, LOOKUP_TIMEOUT_S))
+        request = Request("GET", path, min(self._left(deadline) / 2, LOOKUP_TIMEOUT_S), headers=dict(LOOKUP))
         try:
             return (yield from self.failover.fetch(request, _model))
         except LinesideError as error:
@@ -260,11 +306,17 @@ class Api:
             if error.code == "MODEL_UNAVAILABLE":
                 # A model that loads on demand has no metadata before its first request. One without inputs is enough.
                 with suppress(InvalidRequest):
-                    yield from self._infer(path, {}, (), None, self._left(deadline))
-        return (yield from self.failover.fetch(Request("GET", path, self._left(deadline)), _model))
+                    yield from self._infer(path, {}, (), None, self._left(deadline), {})
+        return (yield from self.failover.fetch(Request("GET", path, self._left(deadline), headers=dict(LOOKUP)), _model))
 
     def _infer(
-        self, path: str, tensors: dict[str, Tensor], outputs: Sequence[str], parameters: Mapping[str, Any] | None, timeout: float
+        self,
+        path: str,
+        tensors: dict[str, Tensor],
+        outputs: Sequence[str],
+        parameters: Mapping[str, Any] | None,
+        timeout: float,
+        ids: dict[str, str],
     ) -> Flow[Inference]:
         parameters = {**(parameters or {}), "binary_data_output": True}
         document: Json = {"parameters": parameters}
@@ -277,44 +329,35 @@ class Api:
         head = json.dumps(document).encode()
         request = self._request("POST", f"{path}/infer", timeout, runs_model=True)
         request.body = b"".join([head, *(tensor.data for tensor in tensors.values())])
-        request.headers = {JSON_LENGTH: str(len(head)), "Content-Type": "application/octet-stream"}
+        request.headers = {JSON_LENGTH: str(len(head)), "Content-Type": "application/octet-stream", **ids}
         # A step of a sequence changes the model's state.
         request.resend = not parameters.get("sequence_id")
         return self.failover.fetch(request, _inference)
 
-    def _submit(self, request: Request, is_repeat: bool) -> Flow[Job]:
+    def _submit(self, request: Request) -> Flow[Job]:
         deadline = self.failover.clock() + request.timeout
         try:
-            return (yield from self._find_or_submit(request, is_repeat, deadline))
+            return (yield from self.failover.fetch(request, _job))
         except Unavailable as error:
             is_gateway_dead = error.code == "UNREACHABLE" and error.executed == "maybe"
             if not is_gateway_dead or not self.failover.gateways.first(without=[error.gateway or ""]):
                 raise
             LOG.warning("%s may have stored the job before it died, and would run it again when it returns", error.gateway)
+        request.timeout = self._left(deadline)
         try:
-            return (yield from self._find_or_submit(request, True, deadline))
+            return (yield from self.failover.fetch(request, _job))
         except LinesideError as error:
             error.executed = "maybe"
             raise
 
-    def _find_or_submit(self, request: Request, is_repeat: bool, deadline: float) -> Flow[Job]:
-        """A gateway knows only its own idempotency keys on a submission, and those of all in a list."""
-        if is_repeat:
-            # Behind this cursor, a gateway of an earlier release lists nothing.
-            query = _query(idempotency_key=request.headers["Idempotency-Key"], cursor="0.0")
-            lookup = Request("GET", f"/v1/predictions{query}", deadline - self.failover.clock())
-            if jobs := (yield from self.failover.fetch(lookup, _job_page)).jobs:
-                return jobs[-1]
-        request.timeout = deadline - self.failover.clock()
-        return (yield from self.failover.fetch(request, _job))
-
     def _generate(
-        self, model: str, prompt: Prompt, timeout: float | None, options: Json, is_streamed: bool
+        self, model: str, prompt: Prompt, timeout: float | None, options: Json, ids: dict[str, str], is_streamed: bool
     ) -> Flow[list[Generation]]:
         if unsupported := sorted(UNSUPPORTED_OPTIONS.intersection(options)):
             raise TypeError(f"the option {unsupported[0]} is not supported: leave it out, or use OpenAI's client")
         messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else [dict(one) for one in prompt]
         request = self._request("POST", "/v1/chat/completions", timeout, runs_model=True)
+        request.headers = ids
         _set_json(request, dict(model=model, messages=messages, stream=True, stream_options={"include_usage": True}, **options))
 
         def receive(headers: httpx.Headers) -> Flow[list[Generation]]:
@@ -357,6 +400,15 @@ def _seconds(timeout: float) -> float:
     return timeout
 
 
+def _ids(request_id: str | None, traceparent: str | None) -> dict[str, str]:
+    """The gateway would ignore an invalid one, and the request could not be found later."""
+    if request_id is not None and not re.fullmatch(r"[A-Za-z0-9_.:/+=@-]{1,128}", request_id):
+        raise ValueError("request_id must have 1 to 128 letters, digits and -_.:/+=@")
+    if traceparent is not None and not re.fullmatch(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}", traceparent):
+        raise ValueError("traceparent must be a W3C trace context, such as 00-TRACE_ID-SPAN_ID-01")
+    return {name: value for name, value in [("X-Request-Id", request_id), ("traceparent", traceparent)] if value}
+
+
 def _strings(texts: str | Sequence[str]) -> list[str]:
     return [texts] if isinstance(texts, str) else list(texts)
 
@@ -390,6 +442,8 @@ def _plain(value: Any) -> Any:
     """The JSON of tensors, of numpy's arrays and numbers, and of the elements of `BYTES`."""
     if isinstance(value, bytes):
         return value.decode()
+    if hasattr(value, "to_numpy"):
+        value = value.to_numpy()
     if not hasattr(value, "tolist"):
         raise TypeError(f"a {type(value).__name__} cannot be sent: use strings, numbers, lists, dicts or arrays")
     return value.tolist()
@@ -413,7 +467,7 @@ def _inference(headers: httpx.Headers, body: bytes) -> Inference:
         outputs[output["name"]] = Tensor(output["datatype"], tuple(output["shape"]), body[start:end])
     if end != len(body):
         raise ValueError(f"the outputs end at byte {end} of {len(body)}")
-    return Inference(document["model_name"], document["model_version"], outputs)
+    return Inference(document["model_name"], document["model_version"], outputs, headers.get("x-request-id"))
 
 
 def _embeddings(_: httpx.Headers, body: bytes) -> Embeddings:

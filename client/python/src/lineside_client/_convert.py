@@ -21,6 +21,23 @@ def is_array(value: Any) -> bool:
     return hasattr(value, "astype")
 
 
+def is_frame(value: Any) -> bool:
+    return hasattr(value, "columns") and hasattr(value, "to_numpy")
+
+
+def frame_rows(frame: Any) -> list[Any]:
+    """The rows of a data frame as JSON: by name if its columns have names. A missing value is null."""
+    names = list(frame.columns)
+    columns = ([None if _is_missing(value) else value for value in frame[name].to_numpy().tolist()] for name in names)
+    is_named = all(isinstance(name, str) for name in names)
+    return [dict(zip(names, row, strict=True)) if is_named else list(row) for row in zip(*columns, strict=True)]
+
+
+def _is_missing(value: Any) -> bool:
+    """The NA of pandas cannot be compared."""
+    return type(value).__name__ == "NAType" or bool(value != value)
+
+
 def has_datatype(value: Any) -> bool:
     return isinstance(value, Tensor) or is_array(value)
 

@@ -8,7 +8,7 @@ import json
 import logging
 import random
 import ssl
-from collections.abc import Callable, Generator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -32,6 +32,8 @@ EXECUTIONS_MAX = 3
 RESPONSE_BYTES_MAX = 1 << 30
 # A shorter body fits the buffers of a connection, so its rejection arrives.
 BUFFERED_BYTES = 64 << 10
+# Marks the client's own bookkeeping, which then takes no token of the key's rate.
+LOOKUP = {"X-Lineside-Lookup": "1"}
 # These ask the client to slow down. Going to another gateway would evade that.
 SLOW_DOWN = ("BUSY", "RATE_LIMITED")
 # Another gateway can help with these, but waiting cannot.
@@ -98,6 +100,23 @@ class TimeLeft(dict[str, float]):
         return min(self.left(), CONNECT_TIMEOUT_S) if phase == "connect" else self.left() + GRACE_S
 
 
+class Upload(httpx.SyncByteStream, httpx.AsyncByteStream):
+    """A body that ends at its deadline. httpx's own timeout begins anew whenever a few bytes have been sent."""
+
+    def __init__(self, request: Request, clock: Callable[[], float]) -> None:
+        self.request, self.clock = request, clock
+
+    def __iter__(self) -> Iterator[bytes]:
+        for start in range(0, len(self.request.body), BUFFERED_BYTES):
+            if start and self.clock() > self.request.deadline:
+                raise httpx.WriteTimeout("the upload is too slow")
+            yield self.request.body[start : start + BUFFERED_BYTES]
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        for piece in self:
+            yield piece
+
+
 class Failover:
     """The gateways of one client, and the rules for trying them."""
 
@@ -130,7 +149,7 @@ class Failover:
                     yield from self._check_size(url, request)
                 if error.executed != "no":
                     executions += 1
-                    # Only the gateway that may have stored the job knows its idempotency key.
+                    # If that gateway has stored the job and died, no other can learn of it.
                     is_pinned = "Idempotency-Key" in request.headers
                 elif executions:
                     error.executed = "maybe"
@@ -162,11 +181,11 @@ class Failover:
         if request.runs_model:
             headers["X-Request-Timeout-Ms"] = str(round(timeout.left() * 1000))
         try:
-            response = yield Send(
-                httpx.Request(
-                    request.method, url + request.path, headers=headers, content=request.body, extensions={"timeout": timeout}
-                )
+            sent = httpx.Request(
+                request.method, url + request.path, headers=headers, content=request.body, extensions={"timeout": timeout}
             )
+            sent.stream = Upload(request, self.clock)
+            response = yield Send(sent)
             if response.is_success:
                 return (yield from receive(response.headers))
             error = from_response(response.status_code, response.headers, (yield from self._body(request)))
@@ -253,7 +272,7 @@ class Failover:
 
     def _call(self, url: str, method: str, timeout: float, deadline: float, read: Callable[[Any], T]) -> Flow[T]:
         request = Request("POST", "/rpc", timeout, json.dumps({"jsonrpc": "2.0", "id": 1, "method": method}).encode())
-        request.deadline = deadline
+        request.deadline, request.headers = deadline, dict(LOOKUP)
 
         def receive(_: httpx.Headers) -> Flow[T]:
             return read(json.loads((yield from self._body(request))))

@@ -13,9 +13,9 @@ JobStatus = Literal["starting", "processing", "succeeded", "failed", "canceled"]
 
 @dataclass(frozen=True)
 class Label:
-    """A class of an image or a text."""
+    """A class of an image or a text. `label` is None if the model has no names."""
 
-    label: str
+    label: str | None
     index: int
     score: float
 
@@ -24,7 +24,7 @@ class Label:
 class Box:
     """A detected object. `box` is left, top, right and bottom, in pixels of the image as it was sent."""
 
-    label: str
+    label: str | None
     index: int
     score: float
     box: tuple[float, float, float, float]
@@ -52,19 +52,21 @@ class Prediction:
     boxes: list[Box]
     anomaly: Anomaly | None
     raw: Json = field(repr=False)
+    request_id: str | None = field(default=None, repr=False, compare=False)
 
     @classmethod
-    def from_json(cls, raw: Json) -> Prediction:
+    def from_json(cls, raw: Json, request_id: str | None = None) -> Prediction:
         anomaly = raw.get("anomaly")
         return cls(
             raw["model_name"],
             raw["model_version"],
             raw.get("verdict"),
             raw.get("reasons", []),
-            [Label(row["label"], row["index"], row["score"]) for row in raw.get("labels", [])],
-            [Box(row["label"], row["index"], row["score"], tuple(row["box"]), row) for row in raw.get("boxes", [])],
+            [Label(row.get("label"), row["index"], row["score"]) for row in raw.get("labels", [])],
+            [Box(row.get("label"), row["index"], row["score"], tuple(row["box"]), row) for row in raw.get("boxes", [])],
             Anomaly(anomaly["score"], anomaly.get("threshold"), anomaly.get("anomalous")) if anomaly else None,
             raw,
+            request_id,
         )
 
     @property
@@ -106,6 +108,7 @@ class Inference:
     model: str
     version: str
     outputs: dict[str, Tensor]
+    request_id: str | None = field(default=None, repr=False, compare=False)
 
     def __getitem__(self, name: str) -> Tensor:
         return self.outputs[name]

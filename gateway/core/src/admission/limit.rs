@@ -172,7 +172,16 @@ impl Limiter {
         let quota = Quota::per_minute(FAILED_KEYS_PER_MINUTE);
         Self::with_clock(Limit::FailedKeys, quota, CLIENTS_MAX, TokioClock)
     }
+
+    /// Creates the limiter of what a client library looks up for its own bookkeeping.
+    pub(crate) fn for_lookups() -> Self {
+        Self::with_clock(Limit::Client, LOOKUPS, CLIENTS_MAX, TokioClock)
+    }
 }
+
+/// The lookups that a client may make beside its own rate.
+const LOOKUPS: Quota =
+    Quota::per_second(NonZeroU32::new(2).unwrap()).allow_burst(NonZeroU32::new(20).unwrap());
 
 fn quota(rate: NonZeroU32, burst: Option<NonZeroU32>) -> Quota {
     Quota::per_second(rate).allow_burst(burst.unwrap_or(rate))

@@ -21,6 +21,8 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The affinity key, whose requests go to one node while that has capacity.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-lineside-affinity");
 
+/// Marks a request that a client library makes for its own bookkeeping.
+pub const LOOKUP: HeaderName = HeaderName::from_static("x-lineside-lookup");
 /// The part number for a request's inspection record.
 pub const PART: HeaderName = HeaderName::from_static(PART_HEADER);
 

@@ -272,7 +272,12 @@ impl<'a> RpcContext<'a> {
 impl RpcContext<'_> {
     /// Admits and runs one call.
     pub(crate) async fn call(&self, call: Call<'_>) -> Outcome {
-        let row = if self.is_admitted.swap(false, Ordering::Relaxed) {
+        // A lookup's token pays for no other method.
+        let is_marked = self
+            .headers
+            .is_some_and(|all| all.contains_key(lineside_gateway_core::transport::headers::LOOKUP));
+        let is_paid = !is_marked || call.method == "gateways.list";
+        let row = if self.is_admitted.swap(false, Ordering::Relaxed) && is_paid {
             return self.run(table::lookup(&call.method, self.wire)?, &call).await;
         } else {
             self.shard.admit(self.caller, Cost::ONE, || self.logged(&call))?;

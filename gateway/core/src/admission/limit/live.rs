@@ -25,6 +25,7 @@ pub struct RateLimits {
     /// Set while `cluster_limits` is on. No request takes this lock.
     pub(super) exchange: Mutex<Option<Exchange>>,
     pub(super) names: NameHasher,
+    lookups: Limiter,
     rejections: Arc<RejectionCounters>,
 }
 
@@ -36,7 +37,15 @@ impl RateLimits {
         rejections: Arc<RejectionCounters>,
     ) -> Self {
         let limits = ArcSwap::from_pointee(Limits::new(&config.get(), None));
-        Self { config, limits, keys, exchange: Mutex::default(), names, rejections }
+        Self {
+            config,
+            limits,
+            keys,
+            exchange: Mutex::default(),
+            names,
+            lookups: Limiter::for_lookups(),
+            rejections,
+        }
     }
 
     /// Applies `config`. Unchanged limits keep their buckets; changed ones start full.
@@ -47,6 +56,12 @@ impl RateLimits {
     /// Evicts the buckets that are full again.
     pub(crate) fn forget_idle(&self) {
         self.limits.load().forget_idle();
+        self.lookups.forget_idle();
+    }
+
+    /// Charges a lookup to the bucket that `caller` has for those. Returns whether it had a token.
+    pub fn charge_lookup(&self, caller: &Caller) -> bool {
+        self.lookups.charge(caller.charged, 1).is_ok()
     }
 
     /// Charges `cost` to `caller`, and records the remaining quotas in `allowances`. Unknown models share one quota.
