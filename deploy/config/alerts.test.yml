@@ -323,3 +323,17 @@ tests:
             exp_annotations:
               summary: weld finds far more NOK parts than usual
               description: "Check the parts, the camera and the light. The shares: lineside status"
+
+  - name: two clusters neither disturb nor hide each other
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready{job="leipzig"}', values: 2x90 }
+      - { series: 'lineside_trust_list_number{job="leipzig"}', values: 1x90 }
+      - { series: 'lineside_trust_list_number{job="brno"}', values: 2x90 }
+      - { series: 'lineside_ca_hosts{job="leipzig"}', values: 2x90 }
+      - { series: 'lineside_ca_hosts{job="brno"}', values: 0x90 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - { labels: '{alertname="LinesideNoCaHost", job="brno"}', value: 1 }

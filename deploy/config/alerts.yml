@@ -1,4 +1,5 @@
 # Alerts for Prometheus: name this file under `rule_files`. See docs/operations/monitoring.md#alerts.
+# One Prometheus job is one cluster.
 groups:
   - name: lineside
     rules:
@@ -25,7 +26,7 @@ groups:
           description: "All gateways are down, or Prometheus scrapes none."
 
       - alert: LinesideMachineDown
-        expr: max by (node, name) (lineside_node_up) == 0 unless on (node) lineside_member_left == 1
+        expr: max by (job, node, name) (lineside_node_up) == 0 unless on (node) lineside_member_left == 1
         for: 10s
         labels: { severity: critical }
         annotations:
@@ -34,7 +35,7 @@ groups:
 
       # Also a member that runs no models, which has no lineside_node_up.
       - alert: LinesideMembersDown
-        expr: max(lineside_members{state="down"}) > 0
+        expr: max by (job) (lineside_members{state="down"}) > 0
         for: 10s
         labels: { severity: warning }
         annotations:
@@ -43,7 +44,7 @@ groups:
 
       # A drain or a shutdown is planned, but a machine that does not return is not.
       - alert: LinesideMembersLeft
-        expr: max(lineside_members{state="left"}) > 0
+        expr: max by (job) (lineside_members{state="left"}) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -51,7 +52,7 @@ groups:
           description: "Which ones: lineside members"
 
       - alert: LinesideModelsMissing
-        expr: max(lineside_models_expected - lineside_models_ready) > 0
+        expr: max by (job) (lineside_models_expected - lineside_models_ready) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -59,21 +60,21 @@ groups:
           description: "Which ones, and why: lineside status"
 
       - alert: LinesideUpdateRejectsRequests
-        expr: max by (model) (lineside_diagnostics{severity="problem", about="requests"}) > 0
+        expr: max by (job, model) (lineside_diagnostics{severity="problem", about="requests"}) > 0
         labels: { severity: critical }
         annotations:
           summary: "Most requests for {{ $labels.model }} are rejected since its update"
           description: "Details and remedy: lineside status"
 
       - alert: LinesideVersionsDiffer
-        expr: max by (model) (lineside_diagnostics{severity="problem", about="versions"}) > 0
+        expr: max by (job, model) (lineside_diagnostics{severity="problem", about="versions"}) > 0
         labels: { severity: critical }
         annotations:
           summary: "Nodes serve different versions or contents of {{ $labels.model }}"
           description: "Which ones: lineside status"
 
       - alert: LinesideRequestsRejected
-        expr: max by (model) (lineside_diagnostics{severity="warning", about="requests"}) > 0
+        expr: max by (job, model) (lineside_diagnostics{severity="warning", about="requests"}) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -81,7 +82,7 @@ groups:
           description: "The web UI of each gateway lists the last errors under Requests."
 
       - alert: LinesideJobsWaitForModel
-        expr: max by (model) (lineside_diagnostics{about="waiting_jobs"}) > 0
+        expr: max by (job, model) (lineside_diagnostics{about="waiting_jobs"}) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -89,7 +90,7 @@ groups:
           description: "Bring the model back, or cancel them: lineside jobs"
 
       - alert: LinesideWebhookFails
-        expr: max(lineside_diagnostics{about="webhooks"}) > 0
+        expr: max by (job) (lineside_diagnostics{about="webhooks"}) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -97,7 +98,7 @@ groups:
           description: "Which receiver, and why: lineside status"
 
       - alert: LinesideUpstreamDown
-        expr: min by (upstream) (lineside_upstream_up) == 0
+        expr: min by (job, upstream) (lineside_upstream_up) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -107,8 +108,8 @@ groups:
       # A rejected key, a spent budget, or a target that cannot stand in for its model.
       - alert: LinesideUpstreamProblem
         expr: |
-          max by (about, model) (lineside_diagnostics{severity="problem", about=~"budgets|routes"}) > 0
-            or (max by (about) (lineside_diagnostics{about="upstreams"}) > 0 unless on () lineside_upstream_up == 0)
+          max by (job, about, model) (lineside_diagnostics{severity="problem", about=~"budgets|routes"}) > 0
+            or (max by (job, about) (lineside_diagnostics{about="upstreams"}) > 0 unless on (job) lineside_upstream_up == 0)
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -117,15 +118,15 @@ groups:
 
       - alert: LinesideUpstreamBudgetLow
         expr: |
-          sum by (upstream, unit) (lineside_upstream_budget_used)
-            / max by (upstream, unit) (lineside_upstream_budget_limit) > 0.9
+          sum by (job, upstream, unit) (lineside_upstream_budget_used)
+            / max by (job, upstream, unit) (lineside_upstream_budget_limit) > 0.9
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of today's {{ $labels.unit }} for {{ $labels.upstream }} are used"
           description: "The budget begins anew at midnight (UTC). Which routes use it: lineside upstreams"
 
       - alert: LinesideStationProblem
-        expr: max by (model) (lineside_diagnostics{severity="problem", about="stations"}) > 0
+        expr: max by (job, model) (lineside_diagnostics{severity="problem", about="stations"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -133,7 +134,7 @@ groups:
           description: "Which one, and why: lineside stations"
 
       - alert: LinesideStationWarning
-        expr: max by (model) (lineside_diagnostics{severity="warning", about="stations"}) > 0
+        expr: max by (job, model) (lineside_diagnostics{severity="warning", about="stations"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -141,7 +142,7 @@ groups:
           description: "Which one, and why: lineside stations"
 
       - alert: LinesideStandbyNotReady
-        expr: min by (station) (lineside_station_standby_ready) == 0
+        expr: min by (job, station) (lineside_station_standby_ready) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -150,8 +151,8 @@ groups:
 
       - alert: LinesideStationErrors
         expr: |
-          sum by (station) (rate(lineside_station_results_total{verdict="error"}[5m]))
-            / sum by (station) (rate(lineside_station_results_total[5m])) > 0.01
+          sum by (job, station) (rate(lineside_station_results_total{verdict="error"}[5m]))
+            / sum by (job, station) (rate(lineside_station_results_total[5m])) > 0.01
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -159,7 +160,7 @@ groups:
           description: "The reasons are in lineside_station_errors_total."
 
       - alert: LinesideStationMissesTriggers
-        expr: sum by (station) (increase(lineside_station_missed_triggers_total[5m])) > 0
+        expr: sum by (job, station) (increase(lineside_station_missed_triggers_total[5m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.station }} was triggered while it was busy"
@@ -167,28 +168,28 @@ groups:
 
       # The gateways test the shares and gaps: see docs/operations/quality.md.
       - alert: LinesideNokShareJumped
-        expr: max by (model, station) (lineside_quality_warning{kind="nok_rise"}) == 1
+        expr: max by (job, model, station) (lineside_quality_warning{kind="nok_rise"}) == 1
         labels: { severity: warning }
         annotations:
           summary: "{{ or $labels.station $labels.model }} finds far more NOK parts than usual"
           description: "Check the parts, the camera and the light. The shares: lineside status"
 
       - alert: LinesideNoNokParts
-        expr: max by (model, station) (lineside_quality_warning{kind="nok_fall"}) == 1
+        expr: max by (job, model, station) (lineside_quality_warning{kind="nok_fall"}) == 1
         labels: { severity: warning }
         annotations:
           summary: "{{ or $labels.station $labels.model }} finds no NOK part any more"
           description: "Check that it still rejects a bad part."
 
       - alert: LinesideStationSilent
-        expr: max by (model, station) (lineside_quality_warning{kind="silent"}) == 1
+        expr: max by (job, model, station) (lineside_quality_warning{kind="silent"}) == 1
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.station }} was busy and gets no more parts"
           description: "Check the line and the trigger. Mute this alert outside the shifts."
 
       - alert: LinesideImagesDrift
-        expr: max by (model, station) (lineside_quality_warning{kind="image_drift"}) == 1
+        expr: max by (job, model, station) (lineside_quality_warning{kind="image_drift"}) == 1
         labels: { severity: warning }
         annotations:
           summary: "The images of {{ or $labels.station $labels.model }} are near a limit of their check"
@@ -196,7 +197,7 @@ groups:
 
       # Every problem of `lineside status`, also one that has no rule of its own.
       - alert: LinesideDegraded
-        expr: max(lineside_degraded) == 1
+        expr: max by (job) (lineside_degraded) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -205,8 +206,8 @@ groups:
 
       - alert: LinesideModelFails
         expr: |
-          sum by (model) (rate(lineside_infer_requests_total{result=~"INTERNAL|INFERENCE_FAILED|LOST|MODEL_UNAVAILABLE|BUSY|DRAINING|UNREACHABLE|DEADLINE_EXCEEDED.*"}[5m]))
-            > 0.05 * sum by (model) (rate(lineside_infer_requests_total[5m]))
+          sum by (job, model) (rate(lineside_infer_requests_total{result=~"INTERNAL|INFERENCE_FAILED|LOST|MODEL_UNAVAILABLE|BUSY|DRAINING|UNREACHABLE|DEADLINE_EXCEEDED.*"}[5m]))
+            > 0.05 * sum by (job, model) (rate(lineside_infer_requests_total[5m]))
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -214,7 +215,7 @@ groups:
           description: "The last errors are on the page of each gateway, under Requests."
 
       - alert: LinesideFailovers
-        expr: sum(rate(lineside_failovers_total[5m])) > 0.01 * sum(rate(lineside_infer_attempts_total[5m]))
+        expr: sum by (job) (rate(lineside_failovers_total[5m])) > 0.01 * sum by (job) (rate(lineside_infer_attempts_total[5m]))
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -222,7 +223,7 @@ groups:
           description: "Which one: lineside members"
 
       - alert: LinesideMemberProblem
-        expr: max by (name, about) (lineside_member_problem) == 1
+        expr: max by (job, name, about) (lineside_member_problem) == 1
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -231,7 +232,7 @@ groups:
 
       # These three cover every member, also one without a gateway: see docs/operations/disk-space.md.
       - alert: LinesideDiskLow
-        expr: max(lineside_diagnostics{severity="warning", about="disk"}) > 0
+        expr: max by (job) (lineside_diagnostics{severity="warning", about="disk"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -239,7 +240,7 @@ groups:
           description: "Which one: lineside status"
 
       - alert: LinesideDiskFull
-        expr: max(lineside_diagnostics{severity="problem", about="disk"}) > 0
+        expr: max by (job) (lineside_diagnostics{severity="problem", about="disk"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -247,15 +248,15 @@ groups:
           description: "Which one: lineside status"
 
       - alert: LinesideRetentionCutShort
-        expr: max(lineside_diagnostics{about="retention"}) > 0
+        expr: max by (job) (lineside_diagnostics{about="retention"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A disk is too small for its records, so new images replace old ones, or soon will"
-          description: "Which one, and how long images are kept: lineside status"
+          summary: "Records or their images are deleted early, or soon will be"
+          description: "Where, and how long they are kept: lineside status"
 
       - alert: LinesideJobStoreFull
-        expr: max(lineside_diagnostics{about="job_store"}) > 0
+        expr: max by (job) (lineside_diagnostics{about="job_store"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -283,8 +284,8 @@ groups:
       # Also a cluster of several members that has never had a second one.
       - alert: LinesideCaHostMissing
         expr: |
-          max(lineside_ca_hosts) == 1
-            and max(sum by (instance) (lineside_members{state!="revoked"})) > 1
+          max by (job) (lineside_ca_hosts) == 1
+            and max by (job) (sum by (job, instance) (lineside_members{state!="revoked"})) > 1
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -292,7 +293,7 @@ groups:
           description: "Start the other one, or add one: lineside certs add-host NAME"
 
       - alert: LinesideNoCaHost
-        expr: max(lineside_ca_hosts) == 0 unless on () lineside_member_left{ca_host="true"} == 1
+        expr: max by (job) (lineside_ca_hosts) == 0 unless on (job) lineside_member_left{ca_host="true"} == 1
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -316,7 +317,7 @@ groups:
           description: "Renew the files of your own certificate, or see that a machine with the authority's key is on."
 
       - alert: LinesideCredentialExpires
-        expr: max by (about) (lineside_diagnostics{about=~"api_keys|https_certificate|ca_certificate"}) > 0
+        expr: max by (job, about) (lineside_diagnostics{about=~"api_keys|https_certificate|ca_certificate"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -324,7 +325,7 @@ groups:
           description: "Which one, and when: lineside status"
 
       - alert: LinesideKeyNotValid
-        expr: sum by (instance) (rate(lineside_callers_refused_total{reason="key_not_valid"}[5m])) > 0
+        expr: sum by (job, instance) (rate(lineside_callers_refused_total{reason="key_not_valid"}[5m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -332,7 +333,7 @@ groups:
           description: "Has one expired? lineside keys list"
 
       - alert: LinesideTrustDiffers
-        expr: max(lineside_trust_list_number) != min(lineside_trust_list_number)
+        expr: max by (job) (lineside_trust_list_number) != min by (job) (lineside_trust_list_number)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -340,7 +341,7 @@ groups:
           description: "Which one: lineside members"
 
       - alert: LinesideClockWrong
-        expr: max by (name) (abs(lineside_clock_ahead_seconds)) > 300
+        expr: max by (job, name) (abs(lineside_clock_ahead_seconds)) > 300
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -56,6 +56,7 @@ pub const CLIENT_GONE: u16 = 499;
 
 /// The counters of one gateway, over all its shards.
 pub struct Metrics {
+    started_at: std::time::SystemTime,
     registry: Registry,
     http: Arc<http::Requests>,
     inferences: Arc<inferences::Inferences>,
@@ -119,6 +120,7 @@ impl Default for Metrics {
         let disks = disks::DiskGauges::default();
         disks.register(r);
         Self {
+            started_at: lineside_wire::wall_clock(),
             registry,
             disks,
             http,
@@ -264,7 +266,7 @@ impl Metrics {
         let models_ready = models.iter().filter(|model| model.state == ModelState::Ready).count();
         scrape.register_collector(Box::new(diagnostics::Snapshot { diagnostics, models_ready }));
         scrape.register_collector(Box::new(cluster::Snapshot::new(members, models_ready)));
-        process::register(&mut scrape);
+        process::register(&mut scrape, self.started_at);
         let mut out = String::new();
         let written = text::encode_registry(&mut out, &self.registry)
             .and_then(|()| text::encode_registry(&mut out, &scrape))
@@ -351,6 +353,7 @@ mod tests {
             "lineside_http_request_duration_seconds_bucket{le=\"0.001\",route=\"infer\"} 2",
             "lineside_http_request_duration_seconds_bucket{le=\"+Inf\",route=\"infer\"} 3",
             "lineside_infer_requests_total{model=\"add\",result=\"ok\"} 1",
+            "lineside_infer_requests_total{model=\"add\",result=\"LOST\"} 0",
             "lineside_infer_requests_total{model=\"unknown\",result=\"MODEL_NOT_FOUND\"} 1",
             "lineside_infer_duration_seconds_bucket{le=\"0.001536\",model=\"add\"} 0",
             "lineside_infer_duration_seconds_bucket{le=\"0.002048\",model=\"add\"} 1",
@@ -415,8 +418,10 @@ mod tests {
             drop(metrics.pending(&model));
             metrics.inferred(Some(&model), Outcome::Failed(FaultCode::Busy, 1));
         }
-        let lines =
-            text(&metrics).lines().filter(|line| line.starts_with("lineside_infer_requests_total")).count();
+        let lines = text(&metrics)
+            .lines()
+            .filter(|line| line.starts_with("lineside_infer_requests_total") && !line.ends_with(" 0"))
+            .count();
         assert_eq!(lines, inferences::MODELS_MAX + 1);
     }
 }

@@ -291,8 +291,9 @@ impl Collector for Inferences {
         let help = "Inferences. The result is ok or an error code";
         let mut family =
             encoder.encode_descriptor("lineside_infer_requests", help, None, MetricType::Counter)?;
+        // Also those at 0: `increase` misses the first value of a series.
         let mut write = |model: &str, results: &Results| {
-            results.each().filter(|(_, count)| *count > 0).try_for_each(|(result, count)| {
+            results.each().try_for_each(|(result, count)| {
                 let labels = [("model", model), ("result", result)];
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)
             })

@@ -1,6 +1,6 @@
 //! The standard `process_*` metrics of Prometheus' client libraries, read from `/proc` at each scrape.
 
-use std::fs;
+use std::{fs, time::SystemTime};
 
 use prometheus_client::{
     metrics::{counter::ConstCounter, gauge::ConstGauge},
@@ -12,9 +12,11 @@ use rustix::process::{Resource, getrlimit};
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Registers the metrics of this process. One that the system does not report is omitted.
-pub(super) fn register(registry: &mut Registry) {
-    let [stat, status, system] = ["/proc/self/stat", "/proc/self/status", "/proc/stat"]
-        .map(|path| fs::read_to_string(path).unwrap_or_default());
+///
+/// `started_at` is not the system's figure, which stays when a member restarts in place and its counters begin anew.
+pub(super) fn register(registry: &mut Registry, started_at: SystemTime) {
+    let [stat, status] =
+        ["/proc/self/stat", "/proc/self/status"].map(|path| fs::read_to_string(path).unwrap_or_default());
     if let (Some(user), Some(kernel)) = (seconds(&stat, 14), seconds(&stat, 15)) {
         registry.register(
             "process_cpu_seconds",
@@ -22,9 +24,9 @@ pub(super) fn register(registry: &mut Registry) {
             ConstCounter::new(user + kernel),
         );
     }
-    if let (Some(boot), Some(start)) = (number(&system, "btime"), seconds(&stat, 22)) {
+    if let Ok(start) = started_at.duration_since(SystemTime::UNIX_EPOCH) {
         let help = "Start of the process, in seconds since 1970";
-        registry.register("process_start_time_seconds", help, ConstGauge::new(boot as f64 + start));
+        registry.register("process_start_time_seconds", help, ConstGauge::new(start.as_secs_f64()));
     }
     let bytes = |name: &str| number(&status, name).map(|kib| kib.saturating_mul(1024));
     let open = fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64);
