@@ -27,22 +27,32 @@ impl Proxies {
             spellings
                 .find_map(|name| variable(&name).filter(|value| !value.is_empty()).map(|value| (name, value)))
         };
-        let exceptions = find("no_proxy").and_then(|(_, hosts)| NoProxy::from_string(&hosts));
+        let exceptions = find("no_proxy").map(|(_, hosts)| hosts).unwrap_or_default();
         let mut proxies = Vec::new();
         for scheme in ["http", "https"] {
             let Some((name, url)) = find(&format!("{scheme}_proxy")).or_else(|| find("all_proxy")) else {
                 continue;
             };
-            let is_http = url.split_once("://").is_none_or(|(own, _)| matches!(own, "http" | "https"));
-            let proxy = if scheme == "http" { Proxy::http(&url) } else { Proxy::https(&url) };
-            let proxy = proxy.ok().filter(|_| is_http);
-            let proxy = proxy.ok_or_else(|| {
+            let url = Url::parse(&if url.contains("://") { url } else { format!("http://{url}") }).ok();
+            let url = url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(|| {
                 format!("{name} is not the URL of an HTTP proxy, such as http://proxy:3128")
             })?;
-            proxies.push(proxy.no_proxy(exceptions.clone()));
+            let (hosts, exceptions) = (NoProxy::from_string(&exceptions), exceptions.clone());
+            let proxy =
+                move |to: &Url| (to.scheme() == scheme && !is_excepted(&exceptions, to)).then(|| url.clone());
+            proxies.push(Proxy::custom(proxy).no_proxy(hosts));
         }
         Ok(Self(proxies))
     }
+}
+
+/// Matches the entries that [`NoProxy`] does not: `HOST:PORT`, and `*` for an IP address.
+fn is_excepted(exceptions: &str, to: &Url) -> bool {
+    let host = to.host_str().unwrap_or_default();
+    let address = format!(".{host}:{}", to.port_or_known_default().unwrap_or_default());
+    let mut entries =
+        exceptions.split(',').map(|entry| entry.trim().trim_start_matches('.').to_ascii_lowercase());
+    entries.any(|entry| entry == "*" || address.ends_with(&format!(".{entry}")))
 }
 
 /// A pool of connections that trusts the system's CAs, or those in `SSL_CERT_FILE`.
@@ -90,5 +100,23 @@ impl DownloadResponse {
     /// The connection broke or timed out.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, String> {
         self.0.chunk().await.map_err(describe)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_covers_addresses_and_a_port_only_itself() {
+        let is_direct = |exceptions, url: &str| is_excepted(exceptions, &url.parse().unwrap());
+        assert!(
+            is_direct("mes, *", "http://10.0.0.7/") && is_direct("10.0.0.7:8080", "http://10.0.0.7:8080/")
+        );
+        assert!(is_direct("Mirror.lan:443", "https://eu.mirror.lan/"));
+        assert!(
+            !is_direct("mirror.lan:8080,", "https://mirror.lan/")
+                && !is_direct("or.lan:443", "https://mirror.lan/")
+        );
     }
 }

@@ -79,7 +79,9 @@ impl Hub {
         for _ in 0..=REDIRECTS_MAX {
             let is_endpoint = url.origin() == self.endpoint.origin();
             let host = url.host_str().unwrap_or_default().to_owned();
-            let mut headers = HeaderMap::new();
+            // Without it, a server may compress.
+            let mut headers =
+                HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
             if let Some(authorization) = self.authorization.as_ref().filter(|_| is_endpoint) {
                 headers.insert(header::AUTHORIZATION, authorization.clone());
             }
@@ -155,8 +157,9 @@ impl Response {
             (_, Some("GatedRepo")) => HubError::Gated,
             (_, Some("RevisionNotFound")) => HubError::NoRevision,
             (401, _) if is_about_token => HubError::InvalidToken,
-            // A CDN's rejection says nothing about the repository.
-            (401 | 403 | 404, _) if is_endpoint => HubError::NoAccess(status),
+            // A CDN's rejection says nothing about the repository, nor does a proxy's, which has no such header.
+            (401 | 404, _) if is_endpoint => HubError::NoAccess(status),
+            (403, _) if is_endpoint && self.header("x-error-message").is_some() => HubError::NoAccess(status),
             (code, _) => {
                 // Every response has that header, also an error that has another cause.
                 let reset = self.header("ratelimit").filter(|_| code == 429).and_then(rate_limit_reset);

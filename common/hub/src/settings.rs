@@ -31,6 +31,9 @@ impl HubSettings {
     /// [`HubError::Environment`], with the name of the variable and without its value.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HubError> {
         let variable = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
+        if is_on(variable("HF_HUB_OFFLINE")) {
+            return Err(HubError::Environment("HF_HUB_OFFLINE is set, which forbids downloads".to_owned()));
+        }
         let endpoint = Url::parse(variable("HF_ENDPOINT").as_deref().unwrap_or(ENDPOINT)).ok();
         let endpoint = endpoint.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(|| {
             HubError::Environment("HF_ENDPOINT is not a URL that begins with https:// or http://".to_owned())
@@ -44,9 +47,18 @@ impl HubSettings {
     }
 }
 
+fn is_on(value: Option<String>) -> bool {
+    value.is_some_and(|value| ["1", "ON", "YES", "TRUE"].contains(&&*value.to_ascii_uppercase()))
+}
+
 fn authorization(variable: &impl Fn(&str) -> Option<String>) -> Result<Option<HeaderValue>, String> {
-    let (origin, token) = match (variable("HF_TOKEN"), token_file(variable)) {
-        (Some(token), _) => ("HF_TOKEN".to_owned(), token.into_bytes()),
+    if is_on(variable("HF_HUB_DISABLE_IMPLICIT_TOKEN")) {
+        return Ok(None);
+    }
+    let named =
+        ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"].into_iter().find_map(|name| Some((name, variable(name)?)));
+    let (origin, token) = match (named, token_file(variable)) {
+        (Some((name, token)), _) => (name.to_owned(), token.into_bytes()),
         (None, Some(file)) => match lineside_disk::read(&file, TOKEN_BYTES_MAX) {
             Ok(token) => (file.display().to_string(), token.unwrap_or_default()),
             // A cache that is shared between users holds somebody else's token.
@@ -66,9 +78,17 @@ fn authorization(variable: &impl Fn(&str) -> Option<String>) -> Result<Option<He
 }
 
 fn token_file(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let below = |name: &str, file: &str| Some(PathBuf::from(variable(name)?).join(file));
-    let named = variable("HF_TOKEN_PATH").map(PathBuf::from);
-    named
+    let path = |name: &str| {
+        let path = PathBuf::from(variable(name)?);
+        let in_home = path
+            .strip_prefix("~")
+            .ok()
+            .zip(variable("HOME"))
+            .map(|(rest, home)| PathBuf::from(home).join(rest));
+        Some(in_home.unwrap_or(path))
+    };
+    let below = |name: &str, file: &str| Some(path(name)?.join(file));
+    path("HF_TOKEN_PATH")
         .or_else(|| below("HF_HOME", "token"))
         .or_else(|| below("XDG_CACHE_HOME", "huggingface/token"))
         .or_else(|| below("HOME", ".cache/huggingface/token"))
@@ -99,6 +119,11 @@ pub(crate) mod tests {
             settings(&[home, ("HF_TOKEN", "hf_own")]).unwrap().authorization.unwrap(),
             "Bearer hf_own"
         );
+        let token = |other| settings(&[home, other]).unwrap().authorization;
+        assert_eq!(token(("HUGGING_FACE_HUB_TOKEN", "hf_old")).unwrap(), "Bearer hf_old");
+        assert_eq!(token(("HF_HOME", "~/.cache/huggingface")).unwrap(), "Bearer hf_file");
+        assert_eq!(token(("HF_HUB_DISABLE_IMPLICIT_TOKEN", "true")), None);
+        assert!(token(("HF_HUB_OFFLINE", "0")).is_some());
     }
 
     #[test]
@@ -106,6 +131,7 @@ pub(crate) mod tests {
         for (name, value) in [
             ("HF_TOKEN", "secret\nline"),
             ("HF_ENDPOINT", "secret"),
+            ("HF_HUB_OFFLINE", "1"),
             ("ALL_PROXY", "socks5://me:secret@proxy.invalid"),
         ] {
             let error = settings(&[(name, value)]).err().unwrap().to_string();
