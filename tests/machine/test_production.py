@@ -9,6 +9,15 @@ from checklist import ADDRESSES, HOME, MEMBERS, PAGE, camera, follow
 from guest import PACKAGE, RELEASED_PACKAGE, Guest
 
 (UFW_RULES,) = re.findall(r"^```sh\n(ufw .*?)^```$", PAGE.read_text(), re.M | re.S)
+# An emulated core can need over a second to start curl. keepalived 2.2.7 then overlaps its checks, until all time out.
+SLOW_CHECKS = """[Service]
+ExecStartPre=sed -i -e "s/interval 1/interval 5/" -e "s/timeout 3/timeout 5/" /etc/keepalived/keepalived.conf
+"""
+BACKUP_BESIDE_A_BUSY_LOOP = """
+sh -c 'while :; do :; done' >/dev/null 2>&1 &
+trap "kill $!" EXIT
+lineside backup /mnt/nas/press --full --passphrase-file /etc/lineside/passphrase
+"""
 # All that the checklist has set up still works. The last command needs the key, the CA, the address and the camera.
 IS_IN_PRODUCTION = """
 ```console
@@ -47,8 +56,10 @@ def test_the_line_survives_a_pulled_plug_and_a_reboot(package, network, tmp_path
     with Guest(tmp_path, "press", f"10.0.0.{ADDRESSES['press']}", network.switch) as press, camera(network.switch):
         machines = {"press": press} | {name: network.machine(name, ADDRESSES[name]) for name in ["weld", "hq"]}
         press.run(f"ufw --force enable\n{UFW_RULES}")
+        press.write("/etc/systemd/system/keepalived.service.d/slow.conf", SLOW_CHECKS)
         copy_package(package, press, machines["weld"])
         follow(PAGE.read_text(), machines)
+        press.run(BACKUP_BESIDE_A_BUSY_LOOP)
         before = identities(press)
         assert sorted(before) == MEMBERS
 
