@@ -92,7 +92,7 @@ def exported(classifier: Any) -> Any:
 
 
 def infer(member: Member, model: str, data: NDArray[np.float32], name: str = "x", key: str = "", timeout_s: int = 0) -> Response:
-    """Sends a binary tensor. Each `key` is a client of its own."""
+    """Sends a binary tensor. A `key` names its client."""
     tensor = {"name": name, "datatype": "FP32", "shape": data.shape, "parameters": {"binary_data_size": data.nbytes}}
     head = json.dumps({"inputs": [tensor]}).encode()
     headers = {"Inference-Header-Content-Length": str(len(head))} | ({"X-Api-Key": key} if key else {})
@@ -125,7 +125,8 @@ def repeating(send: Callable[[], Response], callers: int) -> Iterator[Counter[in
 def beside_flood(member: Member, model: str, timeout_s: int = 0) -> Counter[int]:
     """The statuses of 72 requests, four at a time, while another client floods the model `slow`."""
     one = np.ones((1, 1), np.float32)
-    with repeating(lambda: infer(member, "slow", one, key="flood", timeout_s=timeout_s), 48) as flood:
+    # Without a key: two unverified keys of one address get the same share in one start of 16.
+    with repeating(lambda: infer(member, "slow", one, timeout_s=timeout_s), 48) as flood:
         member.wait_until(lambda: flood[503] > 100 and flood[200] > 20)
         with ThreadPoolExecutor(4) as threads:
             return Counter(threads.map(lambda _: infer(member, model, one, key="camera").status, range(72)))
