@@ -28,6 +28,12 @@ async fn start_node(workshop: &Workshop) -> TestNode {
     fixture
 }
 
+/// Waits for the node's loader, which may still write its state.
+async fn stop_node(node: TestNode, workshop: &Workshop) {
+    node.close().await;
+    eventually("the node's end", async || workshop.is_released()).await;
+}
+
 /// Adds a version atomically, so that no scan sees it half written.
 fn put(workshop: &Workshop, version: u64, does: &str, others: &[(&str, &str)]) {
     workshop.put("press/.part/model.onnx", does);
@@ -169,7 +175,7 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
     assert_eq!(reported.state, RolloutState::Proved);
     first.node.rollouts_elsewhere(&[rollback_report(reported.clone())], &[]);
     eventually("the version before", async || listed(&first) == [(1, READY), (2, UNAVAILABLE)]).await;
-    drop(first);
+    stop_node(first, &workshop).await;
 
     // Simulate a node without rollout history.
     for file in [".rollouts.json", "served.json"] {
@@ -211,7 +217,7 @@ async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
     rollout_command(&fixture, Some(RolloutOrder::Abort)).await;
     eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
     assert!(crate::is_by_order(&fixture.state("press", 2).reason.unwrap()));
-    drop(fixture);
+    stop_node(fixture, &workshop).await;
 
     workshop.put("press/model.toml", "");
     let again = start_node(&workshop).await;

@@ -61,7 +61,7 @@ pub(super) struct TestNode {
     pub(super) node: Node,
     /// Holds the certificates.
     _home: TempDir,
-    _press: Mesh,
+    served: Mesh,
     caller: Mesh,
     to: Destination,
     /// Whether inferences use the in-process path. They fall back to the mesh if the node declines it.
@@ -100,7 +100,7 @@ impl TestNode {
                 .unwrap();
         let to = Destination { node: press.node(), address: served.local_addr() };
         let in_process = std::thread::current().name().is_some_and(|test| test.contains("_in_process::"));
-        Self { node, _home: home, _press: served, caller, to, in_process }
+        Self { node, _home: home, served, caller, to, in_process }
     }
 
     /// Waits until the first scan is done.
@@ -112,6 +112,11 @@ impl TestNode {
             }
         };
         timeout(PATIENCE, wait).await.expect("the models are loaded");
+    }
+
+    /// Closes the connections, which would keep the node running after a drop.
+    pub(super) async fn close(self) {
+        tokio::join!(self.caller.shutdown(), self.served.shutdown());
     }
 
     pub(super) fn state(&self, name: &str, version: u64) -> ModelInfo {
