@@ -1,6 +1,7 @@
 """Nothing starves: not a model, not a client, and not the node beside other programs."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -25,6 +26,12 @@ def test_a_flood_gets_no_request_of_a_neighbour_rejected(tmp_path, role, model):
         assert beside_flood(press, model) == {200: 72}
 
 
+def name_of(thread):
+    """None if the thread has ended since it was listed."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return (thread / "comm").read_text().strip()
+
+
 def test_a_session_stops_yielding_while_other_programs_take_the_cores(tmp_path):
     save(tmp_path / "models", "slow", multiplying(10))
     with SameGroupMember(tmp_path, models=tmp_path / "models", settings=SETTINGS) as press:
@@ -34,7 +41,7 @@ def test_a_session_stops_yielding_while_other_programs_take_the_cores(tmp_path):
         def has_run_at_own_priority():
             assert infer(press, "slow", np.full((1, 1), 3, np.float32)).json()["outputs"][0]["data"] == [3]
             threads = Path(f"/proc/{process_id(press)}/task").glob("*")
-            sessions = [thread for thread in threads if (thread / "comm").read_text() == "lineside-slow-0\n"]
+            sessions = [thread for thread in threads if name_of(thread) == "lineside-slow-0"]
             ran_ns = {
                 os.getpriority(os.PRIO_PROCESS, int(thread.name)): int((thread / "schedstat").read_text().split()[0])
                 for thread in sessions
