@@ -165,7 +165,8 @@ def test_an_idle_member_returns_the_memory_of_a_burst(tmp_path):
         press.wait_for_models(["add"])
         used = lambda: mebibytes(process_id(press), "RssAnon")
         before, body = used(), b'{"a": [1], "b": [2]}'.ljust(12 << 20)
-        with ThreadPoolExecutor(8) as threads:
+        # During the burst, because the allocator may return some of the memory before the last response arrives.
+        with sampling(process_id(press)) as samples, ThreadPoolExecutor(8) as threads:
             assert set(threads.map(lambda _: press.post("/v2/models/add/generate", body).status, range(24))) == {200}
-        assert used() > before + 24
+        assert max(samples) > min(samples) + 24
         press.wait_until(lambda: used() < before + 24)
