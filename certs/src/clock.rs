@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The file with the saved time, in decimal seconds since 1970. The number is written twice, since a flipped bit could
-/// otherwise move the time far ahead and expire every certificate. Files of earlier releases contain it once.
+/// otherwise move the time far ahead and expire every certificate. A file with one number is read, too.
 const FILE: &str = "clock";
 
 /// The tolerated clock skew. Routine clock adjustments and the rounding to seconds stay below it.

@@ -93,13 +93,13 @@ mod audit;
 mod authority;
 mod chain;
 mod clock;
-mod compat;
 mod credentials;
 mod crypto;
 mod csr;
 mod encoding;
 mod error;
 mod identity;
+mod migrate;
 mod names;
 mod passphrase;
 mod peer;
@@ -128,8 +128,6 @@ pub use authority::{
     TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
 };
 pub use clock::{CLOCK_SLACK, Clock};
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::KeyRole;
 pub use credentials::Credentials;
 pub use crypto::{provider, web_provider};
 pub use csr::{CsrError, key_of_request};
@@ -162,8 +160,3 @@ pub use trust::{Trust, TrustDecision, TrustError};
 pub use web_certificate::WebCertificate;
 pub use web_name::{InvalidWebName, WebName};
 pub use x509::{PeerIdentityError, server_names};
-
-/// The former name of [`TrustDecision`].
-#[deprecated(note = "renamed to `TrustDecision`")]
-#[doc(hidden)]
-pub type Verdict = TrustDecision;

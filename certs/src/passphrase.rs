@@ -91,8 +91,7 @@ pub(crate) fn seal(secret: &str, passphrase: &str) -> String {
 /// Decrypts the output of [`seal`].
 pub(crate) fn open(content: &str, passphrase: &str) -> Result<Zeroizing<String>, SealError> {
     match open_exactly(content, passphrase) {
-        // Earlier releases include a file's byte order mark in the passphrase.
-        Err(SealError::Wrong) => open_exactly(content, &Zeroizing::new(["\u{feff}", passphrase].concat())),
+        Err(SealError::Wrong) => open_exactly(content, &crate::migrate::with_byte_order_mark(passphrase)),
         opened => opened,
     }
 }

@@ -430,7 +430,8 @@ impl Trust {
         let issuing = list.issuing;
         let revoked_nodes = list.revoked_nodes.into_iter().collect();
         let revoked_keys: BTreeMap<_, _> = list.revoked_keys.iter().map(|key| (*key.id, *key)).collect();
-        let live = |key: &ApiKey| !revoked_keys.contains_key(&*key.id) && !key_limits::is_placeholder(key);
+        let live =
+            |key: &ApiKey| !revoked_keys.contains_key(&*key.id) && !crate::migrate::is_placeholder_key(key);
         let keys: Vec<_> = list.keys.into_iter().filter(live).collect();
         let listed = key_limits::revisions_in(&signed.document)?;
         let key_revisions = key_limits::newest(keys.iter().map(|key| *key.id), [&listed]);
@@ -558,7 +559,7 @@ pub(crate) fn signed_bytes(document: &[u8]) -> Vec<u8> {
     [b"lineside trust list v1\0", document].concat()
 }
 
-/// Encodes a list as the document that is signed. Releases up to 0.6.0 ignore its revisions.
+/// Encodes a list as the document that is signed.
 pub(crate) fn encode(list: &TrustList, key_revisions: &[KeyRevision]) -> Vec<u8> {
     #[derive(serde::Serialize)]
     struct Document<'a> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::{
-    config::{ConfigSource, Flag, LoadedConfig},
+    config::{ConfigSource, Flag, Settings},
     exit::Failure,
 };
 
@@ -30,8 +30,8 @@ pub(crate) struct SettingsArgs {
 
 impl SettingsArgs {
     /// Loads the settings, with the flags in `more` added to these.
-    pub(crate) fn load(self, more: Vec<Flag>) -> Result<LoadedConfig, Failure> {
-        Ok(self.config_source(more).settings()?.base)
+    pub(crate) fn load(self, more: Vec<Flag>) -> Result<Settings, Failure> {
+        Ok(self.config_source(more).settings()?)
     }
 
     /// Returns the source of the settings, with the flags in `more` added to these. A running member reloads from it.

@@ -137,11 +137,7 @@ impl Client {
     /// # Errors
     /// No member responded in time. The error indicates why, and whether the model may have run.
     pub async fn infer_raw(&self, call: InferCall) -> Result<InferReply, CallError> {
-        let pool = self.pool();
-        let result = match &self.tries {
-            Some(tries) => pool.infer_by(tries, call).await,
-            None => pool.infer(call).await,
-        };
+        let result = self.pool().infer(&call, self.tries.clone(), None).await;
         // A lost or unavailable peer suggests that the member list is stale.
         match &result {
             Err(CallError::NoNode { .. } | CallError::Lost { .. }) => self.inner.shared.stale.notify_one(),

@@ -104,28 +104,9 @@ pub use lineside_wire::{
     Standing, Task, Tensor, ToolCall, Verdict,
 };
 
-// The crates that define the field types of those above.
+// The crates whose types are in those signatures.
 #[cfg(feature = "image")]
 pub use image;
-pub use lineside_certs as certs;
-pub use lineside_mesh as mesh;
-pub use lineside_wire as wire;
 #[cfg(feature = "ndarray")]
 pub use ndarray;
 pub use serde_json;
-
-// Re-exported for compatibility with earlier releases.
-#[doc(hidden)]
-pub use lineside_balancer::{
-    Alarm, Balancer, Balancing, Budget, Candidate, Lease, NoLease, Outcome, OwnNode, Panic, Policy, Pool,
-    Served, Serves, TextCall, Transport, TryCounts, Wanted, Why,
-};
-#[doc(hidden)]
-pub use lineside_diagnosis::{
-    CLOCK_APART_MAX, ClusterDiagnostic, IntendedReasons, agreed, is_apart, label, name_list, subject,
-    unreachable_at,
-};
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `EjectionReason`")]
-pub type Rest = EjectionReason;

@@ -159,13 +159,12 @@ impl InferRequest {
         let model = self.model.map_err(|message| invalid_request(&self.client, message))?;
         let (inputs, payload) = join_tensors(&self.inputs);
         let params = InferParams {
-            model,
             version: self.version,
             inputs,
             outputs: self.outputs,
             parameters: self.parameters,
             task: self.task,
-            classification: Default::default(),
+            ..InferParams::new(model)
         };
         let call = InferCall { params, payload, deadline, context: self.context };
         let reply = self.client.infer_raw(call).await?;

@@ -28,7 +28,6 @@ pub struct TriggerRequest {
 struct Params {
     station: String,
     part: Option<String>,
-    // Gateways of 0.3.0 reject this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     recipe: Option<u16>,
 }

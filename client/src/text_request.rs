@@ -269,7 +269,6 @@ impl TextRequest {
         }
         let call = TextCall {
             params: params.with_sampling(self.sampling),
-            has_schema: document.contains_key("response_format") || document.contains_key("tool_choice"),
             prompt: Value::Object(document).to_string().into(),
             patience: self.token_timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX),
             waits_for_reading: self.token_timeout.is_none(),

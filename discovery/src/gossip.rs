@@ -313,8 +313,7 @@ impl Gossip {
         if moved {
             self.duplicates.on_own_address_change(self.own.node, self.own.address, state.address, now);
         }
-        // No digest covers the addresses, because earlier releases would never match it. A new epoch makes all peers
-        // fetch the state instead.
+        // No digest covers the addresses. A new epoch makes all peers fetch the state instead.
         let has_new_address = state.all_addresses().any(|new| self.own.all_addresses().all(|old| old != new));
         let ignoring_load = MemberState { load: self.own.load, revision: self.own.revision, ..state.clone() };
         self.change = self.change.max(if ignoring_load == self.own { Change::Minor } else { Change::Major });

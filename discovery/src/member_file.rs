@@ -43,7 +43,7 @@ const HEADER_V1: &str = "lineside members 1";
 /// The marker that replaces the role and name of a member that is not expected to return.
 const LEFT: &str = "left";
 
-/// Stands for this member. Earlier releases take its line for a member that left.
+/// Stands for this member.
 const OWN: NodeId = NodeId::from_bytes([0; 16]);
 
 /// Maximum length of a stored name. Users choose the names, so this bounds the file.

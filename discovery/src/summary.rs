@@ -18,7 +18,7 @@ const SUMMARY_KIND: u8 = 1;
 /// Size of the kind, node, epoch, sequence, revision, flags, load, digest and trust stamp.
 const SUMMARY_BYTES: usize = 1 + 16 + 8 + 8 + 8 + 1 + 20 + 8 + 16;
 
-/// Size including the digests of shared models and extensions, which earlier releases omit.
+/// Size including the digests of shared models and extensions, which are omitted while they are 0.
 const LONG_SUMMARY_BYTES: usize = SUMMARY_BYTES + 8 + 8;
 
 /// Maximum size of a summary that is accepted and relayed. Later releases can append fields, but several summaries must
@@ -56,7 +56,7 @@ pub(crate) struct MemberSummary {
     pub(crate) digest: u64,
     /// The member's latest trust list. Peers with an older one fetch it.
     pub(crate) trust: TrustStamp,
-    /// The [`shared_digest`]; 0 if the member shares no models or runs an earlier release.
+    /// The [`shared_digest`]; 0 if the member shares no models .
     pub(crate) shared: u64,
     /// Digest of [`MemberState::extensions`] and of the models' tasks; 0 where there are none.
     pub(crate) extensions: u64,
@@ -94,7 +94,6 @@ impl MemberSummary {
         bytes.put_u64(self.digest);
         bytes.put_u64(self.trust.number);
         bytes.put_u64(self.trust.hash);
-        // Omit trailing zero digests, which gives the encoding of earlier releases.
         if self.shared != 0 || self.extensions != 0 {
             bytes.put_u64(self.shared);
         }
@@ -277,8 +276,7 @@ pub(crate) fn state_digest(state: &MemberState) -> u64 {
     digest.0
 }
 
-/// Hashes a member's shared models. The digest is separate because earlier releases cannot compute it, and would
-/// refetch the state endlessly.
+/// Hashes a member's shared models. All members must compute each digest alike, or they refetch the state endlessly.
 fn shared_digest(state: &MemberState) -> u64 {
     let Some(shared) = &state.shared else { return 0 };
     let mut digest = Fnv::new();
@@ -340,7 +338,7 @@ impl Fnv {
         }
     }
 
-    /// Hashes a model's task details, which earlier releases do not decode. Adds nothing if there are none.
+    /// Hashes a model's task details. Adds nothing if there are none.
     fn tasks(&mut self, model: &ModelInfo) {
         let engine = model.engine.as_ref();
         let Some(engine) =
@@ -354,8 +352,7 @@ impl Fnv {
             let settings =
                 task.settings.iter().flat_map(|setting| [&setting.key, &setting.value, &setting.origin]);
             [&task.section, &task.kind].into_iter().chain(settings).for_each(|text| self.text(text));
-            // The report includes the graph's hash, so it covers `missed_defects_unknown`. Earlier releases have no
-            // report.
+            // The report includes the graph's hash, so it covers `missed_defects_unknown`.
             if !task.teaching_report.is_empty() {
                 self.text(&task.teaching_report);
             }

@@ -28,7 +28,7 @@ use lineside_gateway_rpc::{
     methods::{
         ById, Invite, OfMember, Params, generation,
         json::{self, Json},
-        table::{self, Method, Wire},
+        table::Method,
     },
 };
 use lineside_wire::{BATCH_ENTRIES_MAX, ChangeParams, Fault, FaultCode, ModelParams, StatisticsParams};
@@ -99,15 +99,10 @@ pub fn jsonrpc(bytes: &[u8]) {
 }
 
 /// Decodes a call's params as its method would.
-#[expect(
-    deprecated,
-    reason = "the table of methods is private, and this view has those with params to decode"
-)]
 fn dispatch(call: &Call<'_>) -> Outcome {
-    let row = [Wire::Socket, Wire::Quic].map(|wire| table::find(&call.method, wire));
-    let [Ok(row), _] = row else { return Err(Fault::new(FaultCode::MethodNotFound, "none")) };
+    let method = Method::named(&call.method).ok_or_else(|| Fault::new(FaultCode::MethodNotFound, "none"))?;
     let params = Json(call.params);
-    match row.method {
+    match method {
         Method::Infer => drop(json::inference(call.params)?),
         Method::GenerateText => drop(generation::text(call.params)?.2.prompt()?),
         Method::Task(route) => {

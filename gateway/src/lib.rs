@@ -21,16 +21,14 @@ mod router;
 mod server;
 mod web_ui;
 
-#[expect(deprecated, reason = "released programs import them from here")]
-pub use lineside_gateway_core::admission::auth::{LoginCode, LoginParams, Operator};
 pub use lineside_gateway_core::{
     admission::{
-        auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginRequest, LoginResponse, SESSION_LIFETIME},
+        auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginParams, LoginResult, SESSION_LIFETIME},
         limit::EXCHANGE_INTERVAL,
     },
     cluster::{
-        Administration, Change, Check, Cluster, GatewayLoad, GatewayReport, InferenceBackend, Invitation,
-        JobBackend, LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions,
+        Administration, Change, Check, Cluster, GatewayLoad, InferenceBackend, Invitation, JobBackend,
+        LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions,
         PushedModel, Sessions, Telemetry, TrustReport, management,
     },
     config::{

@@ -289,7 +289,7 @@ impl<'a> Exchange<'a> {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if self.explains {
-            explain::write_with_upload(
+            explain::write(
                 headers,
                 self.state.id.to_str().unwrap_or_default(),
                 flight.as_ref(),
@@ -376,7 +376,7 @@ fn admit<'c>(
     Ok((caller, model.is_some()))
 }
 
-/// Calls the route's handler. All return boxed futures except `infer::answer_with_id`, where an allocation matters (see
+/// Calls the route's handler. All return boxed futures except `infer::answer`, where an allocation matters (see
 /// ARCHITECTURE.md). `body_id` gets the `id` of an inference's body.
 async fn handle(
     shard: &Arc<Shard>,
@@ -387,7 +387,7 @@ async fn handle(
     let names_model = target.is_some();
     let target = &target.unwrap_or_default();
     match operation.endpoint {
-        Endpoint::Infer => infer::answer_with_id(ctx, target, body_id).await,
+        Endpoint::Infer => infer::answer(ctx, target, body_id).await,
         Endpoint::Rpc => methods::answer(shard, &mut ctx).await,
         Endpoint::RpcSocket => socket::upgrade(shard, &mut ctx),
         Endpoint::ServerMetadata => Ok(rest::server()),
@@ -397,8 +397,8 @@ async fn handle(
         Endpoint::ModelConfig => rest::model_config(&ctx, target).await,
         Endpoint::Statistics => rest::statistics(&ctx, names_model.then_some(target)).await,
         Endpoint::Predict => predict::answer(&mut ctx, target).await,
-        Endpoint::Generate => infer::generate_with_id(&mut ctx, target, false, body_id).await,
-        Endpoint::GenerateStream => infer::generate_with_id(&mut ctx, target, true, body_id).await,
+        Endpoint::Generate => infer::generate(&mut ctx, target, false, body_id).await,
+        Endpoint::GenerateStream => infer::generate(&mut ctx, target, true, body_id).await,
         Endpoint::RepositoryIndex => rest::repository_index(&mut ctx).await,
         Endpoint::RepositoryLoad => rest::repository_change(&mut ctx, Change::Load, &target.model).await,
         Endpoint::RepositoryUnload => {

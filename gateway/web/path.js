@@ -39,7 +39,6 @@ export function pathView() {
     return { name: labelOf(row, members.members), level, word: /** @type {Record<string, any>} */ (t)[word], ...(isPresent(row) && figures) };
   };
   const gateways = rows.filter((row) => row.member?.gateway || row.role === "gateway").map((row) => {
-    // One of an earlier release reports no load.
     const load = path.gateways[row.node];
     return hopOf(row, { load, rate: load && rateOf(row.node), inFlight: load?.in_flight, note: row.node === members.answered_by && t.thisGateway });
   });
@@ -73,7 +72,7 @@ function policy(path) {
   return h("div", { class: "policy" }, h("div", null, h("code", null, path.policy), lines.map((line) => h("p", { class: "small" }, line))));
 }
 
-/** A gateway of an earlier release reports no counts. @param {string} layer @param {string} label */
+/**  @param {string} layer @param {string} label */
 const rejections = (layer, label, all = 0, recent = 0) => all > 0 && h("small", null, legend([[layer, `${label}: ${t.rejectionCounts(number(all), number(recent))}`]]));
 
 /** @param {string} title @param {Hop[]} shown @param {Hop[]} all Those whose shares add up to 100 %. */

@@ -78,7 +78,7 @@ const NO_RECIPES = { recipes: undefined, recipe_name: undefined, model: undefine
 /** @param {Draft} own @param {Record<string, Recipe>} recipes */
 export function setRecipes(own, recipes) {
   const { name: recipe_name, ...only } = recipes[0] ?? {};
-  /** A member of an earlier release knows a recipe only as its model's name. @param {Recipe} recipe */
+  /** A recipe that only names its model is a string. @param {Recipe} recipe */
   const shortest = (recipe) => {
     const keys = Object.entries(recipe).filter(([, value]) => value !== undefined);
     return recipe.model && keys.length === 1 ? recipe.model : Object.fromEntries(keys);

@@ -17,7 +17,7 @@ const tasksOf = (model) => model.engine?.tasks ?? [];
 export function specOf(model) {
   const specs = news.tasks.filter((spec) => model.tasks?.includes(spec.task));
   const shared = specs.filter((spec) => spec.task === specs[0].task);
-  // Members of earlier releases list no sections: they have the first task.
+  // A shortened list has no sections: it means the first task.
   return shared.find((spec) => tasksOf(model).some((task) => task.section === spec.section)) ?? shared.at(0);
 }
 

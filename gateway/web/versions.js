@@ -47,7 +47,7 @@ export function versions(model) {
 function question(model, to, confirm) {
   const { data, error } = resource(`rollback ${model} ${to}`, Infinity, () => call("models.check_rollback", { model, to }));
   if (!data && !error) return h("p", { role: "status" }, t.checkingRollback);
-  // A member of an earlier release cannot try it, and a rollback may be urgent.
+  // A failed check does not block it: a rollback may be urgent.
   const { dependents = [], broken = [] } = data ?? {};
   return [
     trouble(error && { message: t.rollbackUnchecked(error.message) }),

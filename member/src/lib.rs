@@ -44,7 +44,6 @@ pub(crate) mod health;
 pub(crate) mod problems;
 
 mod backup;
-mod compat;
 mod guest;
 mod lifecycle;
 
@@ -73,7 +72,7 @@ pub use lineside_member_control::{
     data_dir::{is_in_use, state_directory},
     error::{FailureKind, MemberError, reasons},
     models::{
-        Inheritance, KnownBadOrder, Push, PushError, ask_desired, await_withdrawal, check_rollback,
+        Inheritance, KnownBadOrder, Push, PushError, await_withdrawal, check_rollback,
         inherited_signature_path, is_by_removal, lacks_version, on_thread, push_targets, signature_path,
         signed_contents,
     },
@@ -95,8 +94,6 @@ pub use self::lifecycle::{
     systemd_notify::SystemdNotifier,
 };
 pub use backup::{Restore, Restored, backup_sources};
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::run;
 pub use lifecycle::options::{OnStarted, RunOptions};
 
 /// This machine's membership, as returned by [`join`].
@@ -131,11 +128,7 @@ pub fn join(config: &Config, roles: Roles, token: Token) -> Result<Membership, M
 ///
 /// # Errors
 /// The member cannot start, or one of its components stops with an internal error.
-pub fn run_with_settings(
-    settings: &Settings,
-    roles: Roles,
-    options: &RunOptions,
-) -> Result<Shutdown, MemberError> {
+pub fn run(settings: &Settings, roles: Roles, options: &RunOptions) -> Result<Shutdown, MemberError> {
     panic_hook::install();
     let runtime = runtime()?;
     let result = runtime.block_on(async {

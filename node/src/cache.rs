@@ -64,8 +64,17 @@ impl ResponseCache {
         if bytes > INPUT_BYTES_MAX {
             return None;
         }
-        let InferParams { model: _, version: _, inputs: _, outputs, parameters, task, classification } =
-            params;
+        let InferParams {
+            model: _,
+            version: _,
+            inputs: _,
+            outputs,
+            parameters,
+            task,
+            classification,
+            client: _,
+            line: _,
+        } = params;
         let mut hash = Hash(Context::new(&SHA256));
         hash.list(outputs.iter(), |hash, output| hash.bytes(output.as_bytes()));
         hash.list(parameters.iter(), |hash, (name, value)| {

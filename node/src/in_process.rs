@@ -81,18 +81,6 @@ impl NodeService {
         payload: &PayloadBuilder,
         context: &CallContext,
     ) -> Option<InProcessCall> {
-        self.infer_for(0, params, payload, context)
-    }
-
-    /// Like [`Self::infer`], for a gateway's client with a share of its own in a full queue.
-    #[must_use]
-    pub fn infer_for(
-        &self,
-        client: u16,
-        params: &InferParams,
-        payload: &PayloadBuilder,
-        context: &CallContext,
-    ) -> Option<InProcessCall> {
         let node_state = &self.node_state;
         let is_sendable = Limits::default().check_payload(payload.length()).is_ok()
             && string_bytes(params, context) <= STRING_BYTES_MAX;
@@ -104,7 +92,7 @@ impl NodeService {
         let cancelled = Cancelled::default();
         let arrived = Instant::now();
         let call = ModelCall {
-            caller: Caller::from(node_state.node).on_behalf_of(client),
+            caller: Caller::from(node_state.node).on_behalf_of(params.client),
             deadline: context.timeout_us.and_then(|us| arrived.checked_add(Duration::from_micros(us))),
             context: context.clone(),
             payload: payload.clone(),
@@ -152,13 +140,11 @@ mod tests {
             byte_length: u64::MAX,
         };
         let params = InferParams {
-            model: "add".parse().unwrap(),
             version: Some(ModelVersion(u64::MAX)),
             inputs: (0..256).map(header).collect(),
             outputs: (0..256).map(name).collect(),
             parameters: (0..60).map(|i| (name(i), Parameter::Integer(i64::MIN))).collect(),
-            task: None,
-            classification: Default::default(),
+            ..InferParams::new("add".parse().unwrap())
         };
         let context = CallContext::default();
         assert!(string_bytes(&params, &context) <= STRING_BYTES_MAX);

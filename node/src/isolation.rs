@@ -160,7 +160,7 @@ impl Isolation {
             return;
         };
         let description = isolation_reason(&status);
-        // Also in `reason`, which members of older releases track and display.
+        // Also in `reason`, which lists show.
         info.reason = Some(
             info.reason
                 .take()

@@ -92,6 +92,7 @@ mod in_process;
 mod isolation;
 mod loaded_models;
 mod loader;
+mod migrate;
 mod model;
 mod node;
 mod offline;
@@ -143,9 +144,9 @@ pub use lineside_node_runtime::{
 };
 pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_settings};
 pub use loader::{Capabilities, is_by_order};
+pub use migrate::LegacyModels;
 pub use node::{Node, NodeConfig, NodeError};
 pub use offline::OfflineSession;
-pub use opening::LegacyModels;
 pub use reload::ModelControl;
 pub use reply::{Failed, Inferred};
 pub use rollout::RolloutWord;

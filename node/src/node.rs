@@ -1,7 +1,6 @@
 //! The handle of a node.
 
 use std::{
-    borrow::Borrow,
     collections::BTreeSet,
     fs, io,
     num::NonZeroUsize,
@@ -38,7 +37,8 @@ use crate::{
     isolation::{Isolation, IsolationConfig},
     loaded_models::{IsWithdrawn, LoadedModels},
     loader::{COMMANDS_MAX, Command, Loader, LoaderContext, ServedVersions},
-    opening::{LegacyModels, ModelOpener},
+    migrate::LegacyModels,
+    opening::ModelOpener,
     pending_loads::PendingLoads,
     queue::Queue,
     reload::ModelControl,
@@ -88,7 +88,7 @@ pub struct NodeConfig {
     pub rollouts: Option<PathBuf>,
     /// The check that a version must pass to be loaded; `None` allows all.
     pub load_check: Option<LoadCheck>,
-    /// The models that keep the normalisation of an earlier release.
+    /// The models that keep a scale that they do not state.
     pub legacy_models: Arc<LegacyModels>,
 }
 
@@ -335,8 +335,7 @@ impl Node {
     /// Sets the models that the cluster adds to the repository. The loader treats them like local files.
     ///
     /// The pins from [`Self::set_station_pins`] are preserved.
-    pub fn set_cluster_models(&self, cluster: impl Borrow<ClusterModels>) {
-        let cluster: &ClusterModels = cluster.borrow();
+    pub fn set_cluster_models(&self, cluster: &ClusterModels) {
         self.change_cluster(|now| ClusterModels {
             station_pins: now.station_pins.clone(),
             ..cluster.clone()

@@ -11,7 +11,6 @@ mod chunks;
 mod elasticity;
 mod graphless;
 mod language_model;
-mod legacy_models;
 mod private_files;
 mod ready;
 mod rows;
@@ -46,15 +45,14 @@ use lineside_util::time::micros;
 use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
-pub use self::legacy_models::LegacyModels;
 use self::{elasticity::may_gain, ready::WarmSessions};
 pub(crate) use self::{
     graphless::{compile as compile_wasm, parse as parse_pipeline},
     tasks::{ScannedVersion, declared_tasks, read_settings},
 };
 use crate::{
-    batcher::BatchRules, model::ReadyVersion, pipeline::StepSource, rollout::verdicts::VerdictLabels,
-    sequence::Sequences,
+    LegacyModels, batcher::BatchRules, model::ReadyVersion, pipeline::StepSource,
+    rollout::verdicts::VerdictLabels, sequence::Sequences,
 };
 
 /// Maximum attempts to open a version whose files keep changing between their check and their use.

@@ -20,7 +20,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, never};
 use lineside_node_repository::Signature;
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_node_tasks::{DecodedImage, Request, Tasks, split_report};
-use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameters, Task, Tensor};
+use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Task, Tensor};
 use tokio::time::Instant;
 
 use self::execution::Execution;
@@ -179,13 +179,5 @@ pub(crate) fn decode(binding: &Binding, inputs: &[Tensor]) -> Result<Option<Arc<
 
 /// A request for these outputs, without task or parameters.
 fn bare_params(model: &ModelName, outputs: Vec<String>) -> InferParams {
-    InferParams {
-        model: model.clone(),
-        version: None,
-        inputs: Vec::new(),
-        outputs,
-        parameters: Parameters::new(),
-        task: None,
-        classification: Default::default(),
-    }
+    InferParams { outputs, ..InferParams::new(model.clone()) }
 }

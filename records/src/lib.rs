@@ -10,9 +10,7 @@
 //! This crate knows no gateway, no station and no other member.
 
 mod buffer;
-mod compat;
 mod database;
-mod details;
 mod error;
 mod growth;
 mod health;
@@ -34,10 +32,7 @@ pub use lineside_wire::{
     summary::{Label, PredictionJson},
 };
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::Page;
 pub use database::OpenError;
-pub use details::{Details, InspectionRecord};
 pub use error::StoreError;
 pub use health::{Health, Retention};
 pub use id::{InvalidRecordId, RecordId};

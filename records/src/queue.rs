@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::{
-    Details, NewRecord, NoImage, Settings,
+    NewRecord, NoImage, Settings,
     buffer::ImageBuffer,
     sampler::{self, Sampler},
 };
@@ -21,7 +21,6 @@ const BATCH_RECORDS_MAX: usize = 2048;
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) record: NewRecord,
-    pub(crate) details: Details,
     /// Set exactly if the record has no image.
     pub(crate) no_image: Option<NoImage>,
 }
@@ -58,8 +57,8 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn push(&mut self, record: NewRecord, details: Details) -> Admission {
-        let mut entry = Entry { record, details, no_image: None };
+    pub(crate) fn push(&mut self, record: NewRecord) -> Admission {
+        let mut entry = Entry { record, no_image: None };
         if self.is_closed {
             return Admission::Closed;
         }
@@ -143,16 +142,16 @@ mod tests {
 
         let verdicts = [Verdict::Ok, Verdict::Ok, Verdict::Ok, Verdict::Nok, Verdict::Nok];
         let expected = [Admission::Queued, Admission::Queued, slow, Admission::Queued, slow];
-        assert_eq!(verdicts.map(|verdict| queue.push(record(verdict), Details::default())), expected);
+        assert_eq!(verdicts.map(|verdict| queue.push(record(verdict))), expected);
         assert!(!queue.is_congested());
         for _ in verdicts.len()..RECORDS_MAX {
-            assert_eq!(queue.push(record(Verdict::Nok), Details::default()), slow);
+            assert_eq!(queue.push(record(Verdict::Nok)), slow);
         }
         assert!(queue.is_congested());
-        assert_eq!(queue.push(record(Verdict::Nok), Details::default()), Admission::Full);
+        assert_eq!(queue.push(record(Verdict::Nok)), Admission::Full);
 
         assert_eq!(queue.take_batch().len(), BATCH_RECORDS_MAX);
-        assert_eq!(queue.push(record(Verdict::Ok), Details::default()), Admission::Queued);
+        assert_eq!(queue.push(record(Verdict::Ok)), Admission::Queued);
     }
 
     #[test]
@@ -160,12 +159,7 @@ mod tests {
         let prediction =
             Some(crate::PredictionJson { json: vec![0; PREDICTION_BYTES_MAX].into(), ..Default::default() });
         let mut queue = Queue::default();
-        let mut push = || {
-            queue.push(
-                NewRecord { prediction: prediction.clone(), ..NewRecord::default() },
-                Details::default(),
-            )
-        };
+        let mut push = || queue.push(NewRecord { prediction: prediction.clone(), ..NewRecord::default() });
         assert_eq!([push(), push()], [Admission::QueuedWithoutImage(NoImage::NotSent), Admission::Full]);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lineside_wire::{
-    Verdict,
+    RequestClient, Verdict,
     summary::{Label, PredictionJson},
 };
 use schemars::JsonSchema;
@@ -43,6 +43,8 @@ pub struct NewRecord {
     pub durations: Durations,
     /// The request's id in the log.
     pub request_id: Option<String>,
+    /// The client that sent the request or triggered the station.
+    pub client: Option<RequestClient>,
     /// The image file that the model got. The store decides whether it is kept.
     pub image: Option<Bytes>,
     /// How many images of its station that are not sampled stay in memory, and as many near the threshold.
@@ -136,6 +138,12 @@ pub struct Record {
     pub no_image: Option<NoImage>,
     /// What an operator found instead.
     pub correction: Option<Correction>,
+    /// The client that sent the request or triggered the station; `null` for a PLC, a camera or a timer.
+    pub client: Option<RequestClient>,
+    /// The fields of later releases, which a gateway must not drop during a rolling upgrade.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub unknown: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Record {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use lineside_wire::matches_pattern;
 
-use crate::{InspectionRecord, RecordId, StoreError, Verdict};
+use crate::{Record, RecordId, StoreError, Verdict};
 
 /// Most records in a page.
 pub const PAGE_RECORDS_MAX: usize = 1000;
@@ -92,7 +92,7 @@ impl Search {
 #[non_exhaustive]
 pub struct RecordPage {
     /// The newest first.
-    pub records: Vec<InspectionRecord>,
+    pub records: Vec<Record>,
     /// The cursor for the next page; `None` at the end.
     #[schemars(with = "Option<String>")]
     pub next: Option<RecordId>,

@@ -15,8 +15,8 @@ use crossbeam_channel::{Sender, TrySendError};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    Correction, Details, Health, InspectionRecord, NewRecord, OpenError, Record, RecordId, RecordPage,
-    Retention, Search, Series, SeriesQuery, Settings,
+    Correction, Health, NewRecord, OpenError, Record, RecordId, RecordPage, Retention, Search, Series,
+    SeriesQuery, Settings,
     buffer::ImageBuffer,
     database::{self, Database, DatabaseError, Reader},
     error::StoreError,
@@ -136,9 +136,9 @@ impl Store {
     }
 
     /// Queues a record, whatever [`Settings::models`] says. It never waits: what does not fit is dropped and counted.
-    pub fn submit_with(&self, mut record: NewRecord, details: Details) {
+    pub fn submit(&self, mut record: NewRecord) {
         record.normalize();
-        let admission = lock(&self.shared.queue).push(record, details);
+        let admission = lock(&self.shared.queue).push(record);
         let monitor = &self.shared.monitor;
         match admission {
             Admission::Queued => {}
@@ -155,12 +155,12 @@ impl Store {
     /// # Errors
     ///
     /// The search is invalid, or the store cannot be read.
-    pub async fn page(&self, search: Search) -> Result<RecordPage, StoreError> {
+    pub async fn search(&self, search: Search) -> Result<RecordPage, StoreError> {
         search.validate()?;
         self.read(move |reader, shared| {
             let mut page = reader.search(&search).map_err(|error| shared.storage_error(&error))?;
             for record in &mut page.records {
-                record.base.image_buffered = shared.buffered(record).is_some();
+                record.image_buffered = shared.buffered(record).is_some();
             }
             Ok(page)
         })
@@ -172,7 +172,7 @@ impl Store {
     /// # Errors
     ///
     /// There is no such record, or the store cannot be read.
-    pub async fn record(&self, id: &RecordId) -> Result<InspectionRecord, StoreError> {
+    pub async fn get(&self, id: &RecordId) -> Result<Record, StoreError> {
         let id = self.own(id)?;
         self.read(move |reader, shared| get(reader, shared, &id)).await
     }
@@ -181,11 +181,11 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// As [`Self::record`], or it has no image.
+    /// As [`Self::get`], or it has no image.
     pub async fn image(&self, id: &RecordId) -> Result<(Record, Bytes), StoreError> {
         let id = self.own(id)?;
         self.read(move |reader, shared| {
-            let record = get(reader, shared, &id)?.base;
+            let record = get(reader, shared, &id)?;
             if let Some(image) = shared.buffered(&record) {
                 return Ok((record, image));
             }
@@ -217,11 +217,7 @@ impl Store {
     /// # Errors
     ///
     /// The correction is invalid, there is no such record, or the store cannot be written.
-    pub async fn set_correction(
-        &self,
-        id: &RecordId,
-        correction: Option<Correction>,
-    ) -> Result<InspectionRecord, StoreError> {
+    pub async fn correct(&self, id: &RecordId, correction: Option<Correction>) -> Result<Record, StoreError> {
         correction.iter().try_for_each(Correction::validate).map_err(StoreError::Invalid)?;
         let (reply, response) = oneshot::channel();
         let command = Command::Correct(self.own(id)?, correction, reply);
@@ -289,10 +285,10 @@ async fn complete(send: impl Fn(oneshot::Sender<()>) -> Result<(), StoreError>) 
     }
 }
 
-fn get(reader: &Reader, shared: &Shared, id: &RecordId) -> Result<InspectionRecord, StoreError> {
+fn get(reader: &Reader, shared: &Shared, id: &RecordId) -> Result<Record, StoreError> {
     let mut record =
         reader.get(id).map_err(|error| shared.storage_error(&error))?.ok_or(StoreError::NotFound)?;
-    record.base.image_buffered = shared.buffered(&record).is_some();
+    record.image_buffered = shared.buffered(&record).is_some();
     Ok(record)
 }
 

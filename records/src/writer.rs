@@ -14,7 +14,7 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
 
 use crate::{
-    Correction, ImageInfo, InspectionRecord, NoImage, RecordId, StoreError,
+    Correction, ImageInfo, NoImage, Record, RecordId, StoreError,
     database::{Database, DatabaseError, Row, Usage},
     growth::{Ceiling, Unfreed},
     health::{Severity, lock},
@@ -44,7 +44,7 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 /// What the writer does besides writing the queue.
 pub(crate) enum Command {
     /// Sets or withdraws a correction.
-    Correct(RecordId, Option<Correction>, oneshot::Sender<Result<InspectionRecord, StoreError>>),
+    Correct(RecordId, Option<Correction>, oneshot::Sender<Result<Record, StoreError>>),
     /// Responds when the queue is written.
     Flush(oneshot::Sender<()>),
     /// Writes the queue, closes the database, responds and ends.
@@ -211,11 +211,7 @@ impl Writer {
         }
     }
 
-    fn correct(
-        &mut self,
-        id: &RecordId,
-        correction: Option<Correction>,
-    ) -> Result<InspectionRecord, StoreError> {
+    fn correct(&mut self, id: &RecordId, correction: Option<Correction>) -> Result<Record, StoreError> {
         let image = correction.as_ref().and_then(|_| self.store_buffered_image(id));
         let corrected = self.database.correct(id, correction, image, &self.shared.member);
         self.refresh();

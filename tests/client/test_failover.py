@@ -197,17 +197,6 @@ def test_a_learned_gateway_that_needs_a_key_does_not_break_a_client_without_one(
             assert failure(lineside.LinesideError, lambda client=client: add(client)).code == code
 
 
-def test_an_earlier_release_is_asked_for_its_member_list(connect, fake, press, create_key, caplog):
-    unknown = respond(200, {"error": {"code": -32601, "data": {"name": "METHOD_NOT_FOUND"}}})
-    old = fake(unknown, forward(press))
-    client = connect(old.url)
-    assert add(client) == 3 and url(press) in client.gateways
-    assert [json.loads(one.body)["method"] for one in old.requests[:2]] == ["gateways.list", "cluster.members"]
-    old = fake(unknown, forward(press))
-    client = connect(old.url, api_key=create_key("default"))
-    assert add(client) == 3 and client.gateways == [old.url] and caplog.text.count("cluster.members") == 1
-
-
 def test_a_default_key_learns_the_gateways_and_its_scope_applies(cluster, press, gate, create_key, caplog):
     with Client(url(press), api_key=create_key("narrow", "--model", "add")) as client:
         assert add(client) == 3

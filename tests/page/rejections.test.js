@@ -124,18 +124,6 @@ testOutsidePlant("a request that found the cluster busy is charted as rejected, 
   await tab.context().close();
 });
 
-testOutsidePlant("the views work without the fields that an earlier release lacks", async () => {
-  const tab = await openEdited("models/add", (name, value) => (/^(traffic|kinds|other_ids|(limited|rejected)(_now)?)$/.test(name) ? undefined : value));
-  await tab.locator(".chart .legend").getByText("succeeded").waitFor();
-  assert.equal(await tab.locator(".chart").count(), 1);
-  await go(tab, "overview");
-  await tab.getByRole("list", { name: "Gateways" }).waitFor();
-  assert.doesNotMatch(await tab.locator("main").innerText(), /Rate-limited|NaN|undefined/);
-  await go(tab, "requests");
-  await tab.getByText("RATE_LIMITED").first().waitFor();
-  await tab.context().close();
-});
-
 testOutsidePlant("the page opens and shows the rejections while its own address has no quota left", async () => {
   await page.context().close();
   writeFileSync(join(cluster.home, "limit.toml"), "gateway = { rate_per_second = 1, burst = 5 }\n");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lineside_client::{CallError, Client};
-use lineside_wire::{Datatype, InferParams, NodeId, Parameters, PayloadBuilder, Tensor, join_tensors};
+use lineside_wire::{Datatype, InferParams, NodeId, PayloadBuilder, Tensor, join_tensors};
 
 use crate::{Http, HttpAnswer, timeouts::DEADLINE};
 
@@ -91,18 +91,7 @@ impl Addends {
         tensors.extend(self.rounds.map(|rounds| tensor("rounds", Datatype::Int64, &rounds.to_le_bytes())));
         let (inputs, payload) = join_tensors(&tensors);
         let model = self.model().parse().expect("a legal name");
-        (
-            InferParams {
-                model,
-                version: None,
-                inputs,
-                outputs: Vec::new(),
-                parameters: Parameters::new(),
-                task: None,
-                classification: Default::default(),
-            },
-            payload,
-        )
+        (InferParams { inputs, ..InferParams::new(model) }, payload)
     }
 
     pub(crate) fn is_sum(&self, bytes: &[u8]) -> bool {

@@ -23,7 +23,6 @@ use tokio::{
 
 use crate::{
     ExpiredAnswer, Host, LocalAuthority, NotRenewed, Parts, Peer,
-    compat::NO_ENROLMENT,
     expired::{Backoff, renew_expired},
     list_sync::{FetchOutcome, ListSync, has_caught_up},
     log,
@@ -215,10 +214,7 @@ impl<H: Host> Agent<H> {
     fn follow_local_ca(&mut self) {
         let enrolment = self.local_ca().map(|authority| authority.enrolment());
         if self.was_ca_open.replace(enrolment.is_some()) != Some(enrolment.is_some()) {
-            // The default must not replace a service that the process installed itself.
-            if enrolment.as_ref().is_none_or(|service| !Arc::ptr_eq(service, &*NO_ENROLMENT)) {
-                self.parts.mesh.set_enrolment(enrolment);
-            }
+            self.parts.mesh.set_enrolment(enrolment);
             self.notify_host();
         }
     }

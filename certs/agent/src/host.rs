@@ -8,7 +8,7 @@ use lineside_mesh::{Destination, Enrolment, Mesh};
 use lineside_wire::{Enrolled, Fault, NodeId, RenewParams, SignedTrust, TrustStamp};
 use tokio::sync::watch;
 
-use crate::{Refusals, compat::NO_ENROLMENT};
+use crate::Refusals;
 
 /// The agent's view of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,22 +52,13 @@ pub trait LocalAuthority: Send + Sync + 'static {
     fn is_open(&self) -> bool;
 
     /// Returns whether the CA was restored from a backup, and waits for [`Self::resume`].
-    fn is_held(&self) -> bool {
-        false
-    }
+    fn is_held(&self) -> bool;
 
     /// Queues the end of the hold, given the cluster's newest list. Does nothing if the CA's queue is full.
-    ///
-    /// Only called while [`Self::is_held`], so implement both or neither.
-    fn resume(&self, _newest: SignedTrust) {}
+    fn resume(&self, newest: SignedTrust);
 
     /// Returns the CA as the service for joining machines.
-    ///
-    /// The default rejects every request, and the agent does not install it: a service that the process passed to
-    /// [`Mesh::set_enrolment`] stays until the CA closes.
-    fn enrolment(&self) -> Arc<dyn Enrolment> {
-        Arc::clone(&*NO_ENROLMENT)
-    }
+    fn enrolment(&self) -> Arc<dyn Enrolment>;
 
     /// Subscribes to the trust lists that the CA signs. The last one is sent again when the CA opens or closes.
     fn lists(&self) -> watch::Receiver<Option<SignedTrust>>;

@@ -28,7 +28,6 @@
 //! This crate depends on no model format or HTTP.
 
 mod agent;
-mod compat;
 mod expired;
 mod host;
 mod list_sync;

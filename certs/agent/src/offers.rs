@@ -14,7 +14,7 @@ const LISTS_MAX: usize = 4;
 /// Delay after a failed offer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum attempts for one list. CA hosts of earlier releases never accept it.
+/// Maximum attempts for one list.
 const ATTEMPTS_MAX: u32 = 60;
 
 /// The waiting lists, oldest first. One is offered at a time.

@@ -1,10 +1,10 @@
 //! API key management. Each change reaches the gateways in a new trust list.
 
+use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime};
 
 use lineside_wire::{
-    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, KeyLimit, Rate,
-    allows_method,
+    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, KeyLimit, allows_method,
 };
 use serde_bytes::ByteArray;
 
@@ -19,42 +19,17 @@ use crate::{
 
 /// API keys for HTTP clients.
 impl Authority {
-    /// Creates an API key, and publishes its hash and permissions. The secret exists only in the return value.
+    /// Creates an API key on behalf of `by`, and publishes its hash and permissions. Only the result has the secret.
     ///
     /// # Errors
     /// The name, a pattern, the lifetime or a limit is invalid, there are too many keys, or disk I/O fails.
-    pub fn create_key(&self, order: &ApiKeyOrder, now: SystemTime) -> Result<WholeApiKey, AuthorityError> {
-        self.transact(now, |draft| draft.create_key(order, None, None))
-    }
-
-    /// Creates an API key on behalf of the gateway caller `by`, which is recorded in the audit log.
-    ///
-    /// # Errors
-    /// As [`Self::create_key`].
-    pub fn create_key_for(
+    pub fn create_key(
         &self,
         by: &str,
         order: &ApiKeyOrder,
         now: SystemTime,
     ) -> Result<WholeApiKey, AuthorityError> {
-        self.create_key_with_rate(by, order, None, now)
-    }
-
-    /// Creates an API key on behalf of `by`. A `rate` replaces the order's, which is a whole number.
-    ///
-    /// # Errors
-    /// As [`Self::create_key`].
-    pub fn create_key_with_rate(
-        &self,
-        by: &str,
-        order: &ApiKeyOrder,
-        rate: Option<Rate>,
-        now: SystemTime,
-    ) -> Result<WholeApiKey, AuthorityError> {
-        let whole = rate.map(|rate| rate.rounded_up().get()).or(order.rate);
-        self.transact(now, |draft| {
-            draft.create_key(&ApiKeyOrder { rate: whole, ..order.clone() }, rate, Some(by))
-        })
+        self.transact(now, |draft| draft.create_key(order, by))
     }
 
     /// Sets the rate limit of an API key on behalf of `by`, and changes nothing else. `None` gives it the gateway's.
@@ -97,16 +72,13 @@ impl Authority {
 }
 
 impl Draft<'_> {
-    fn create_key(
-        &mut self,
-        order: &ApiKeyOrder,
-        rate: Option<Rate>,
-        by: Option<&str>,
-    ) -> Result<WholeApiKey, AuthorityError> {
+    fn create_key(&mut self, order: &ApiKeyOrder, by: &str) -> Result<WholeApiKey, AuthorityError> {
         check(order)?;
         self.check_current()?;
         let key = WholeApiKey::random();
         let expires = order.lifetime.map(|lifetime| seconds(self.now + lifetime));
+        let exact = order.rate.map(|rate| KeyLimit::new(rate, order.burst.and_then(NonZeroU32::new)));
+        let (rate, burst) = KeyLimit::to_whole(exact);
         let known = ApiKey {
             id: ByteArray::new(key.id.0),
             hash: ByteArray::new(key.hash()),
@@ -114,13 +86,11 @@ impl Draft<'_> {
             models: order.models.clone(),
             methods: order.methods.clone(),
             expires,
-            rate: order.rate,
-            burst: order.burst,
+            rate,
+            burst,
         };
         self.registry.add_key(&known, self.now).map_err(|_| AuthorityError::TooManyKeys)?;
-        let whole = KeyLimit::of_whole(order.rate, order.burst);
-        let exact = rate.zip(whole).map(|(rate, whole)| KeyLimit::new(rate, whole.burst));
-        if exact.is_some() && exact != whole {
+        if exact != KeyLimit::of_whole(rate, burst) {
             check_limit(exact)?;
             self.registry.set_key_limit(key.id, exact, self.now);
             self.registry.check_key_room().map_err(|_| AuthorityError::TooManyKeys)?;
@@ -131,7 +101,7 @@ impl Draft<'_> {
             name: Some(order.name.clone()),
             ends: expires,
             trust,
-            from: by.map(str::to_owned),
+            from: Some(by.to_owned()),
             ..Line::new(Event::ApiKeyCreated)
         });
         Ok(key)
@@ -220,7 +190,7 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
         return refused(format!("its lifetime must be 1 s to {days} days, or unlimited"));
     }
     match (order.rate, order.burst) {
-        (Some(0), _) | (_, Some(0)) => refused("a rate or burst of 0 would reject everything".to_owned()),
+        (_, Some(0)) => refused("a burst of 0 would reject everything".to_owned()),
         (None, Some(_)) => refused("a burst requires a rate".to_owned()),
         _ => Ok(()),
     }

@@ -55,6 +55,9 @@ pub enum AuthorityError {
         /// A description of the damage.
         reason: String,
     },
+    /// The CA was restored from a backup, and waits for the cluster's newest trust list.
+    #[error("{CA_HELD}")]
+    Held,
     /// A newer release wrote a file in a format that this one does not support.
     #[error(
         "{} was written by a newer release of Lineside than this one ({}): install that one here, or restore the copy of the \
@@ -153,17 +156,6 @@ pub enum AuthorityError {
 }
 
 impl AuthorityError {
-    /// Whether the reason is [`CA_HELD`].
-    #[must_use]
-    pub fn is_held(&self) -> bool {
-        matches!(self, Self::File { source, .. } if source.to_string() == CA_HELD)
-    }
-
-    /// Creates the error for a held CA. It has no variant, because released programs match this enum exhaustively.
-    pub(super) fn held(path: PathBuf) -> Self {
-        Self::File { path, source: io::Error::other(CA_HELD) }
-    }
-
     /// Returns a `map_err` adapter that adds `path` to an I/O error.
     pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();

@@ -117,8 +117,8 @@ pub struct ApiKeyOrder {
     pub methods: Vec<String>,
     /// How long the key is valid, at most [`API_KEY_LIFETIME_MAX`]. With `None`, it is valid until revoked.
     pub lifetime: Option<Duration>,
-    /// The rate limit in requests per second, which overrides the gateway's.
-    pub rate: Option<u32>,
+    /// The rate limit, which overrides the gateway's.
+    pub rate: Option<lineside_wire::Rate>,
     /// The burst size in requests, which overrides the gateway's. Requires `rate`.
     pub burst: Option<u32>,
 }

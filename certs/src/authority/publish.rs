@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Trust, TrustError,
-    trust::{decode, encode, key_limits::placeholders, signed_bytes},
+    trust::{encode, signed_bytes},
     x509::{ParsedCertificate, since_1970},
 };
 
@@ -82,8 +82,6 @@ fn document(
             crl: ByteBuf::from(crl.to_vec()),
         });
     }
-    // The first list has no predecessor.
-    let previous = decode(&registry.trust.signed()).map(|list| list.keys).unwrap_or_default();
     let list = TrustList {
         cluster: registry.cluster,
         number: plan.number,
@@ -91,7 +89,7 @@ fn document(
         issuing: plan.issuing,
         authorities,
         revoked_nodes: plan.revoked_nodes.clone(),
-        keys: [plan.keys.clone(), placeholders(&previous, &plan.keys)].concat(),
+        keys: plan.keys.clone(),
         revoked_keys: plan.revoked_keys.clone(),
     };
     Ok(encode(&list, &plan.key_revisions))

@@ -73,7 +73,7 @@ pub(super) struct Registry {
     keys: Vec<keys::Entry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     revoked_keys: Vec<keys::RevokedEntry>,
-    /// The revisions of API keys. They are stored only in `trust`, so that earlier releases can still open the file.
+    /// The revisions of API keys. They are stored only in `trust`.
     #[serde(skip)]
     key_revisions: KeyRevisions,
     /// How long after its expiry a certificate can be renewed, in seconds. This is a setting, so it is not stored.

@@ -132,7 +132,7 @@ impl Authority {
 
 impl Draft<'_> {
     pub(super) fn check_not_held(&self) -> Result<(), AuthorityError> {
-        if self.is_held { Err(AuthorityError::held(self.authority.files.hold_path())) } else { Ok(()) }
+        if self.is_held { Err(AuthorityError::Held) } else { Ok(()) }
     }
 
     /// Unlike `revoke`, also works during a rotation whose new key is not here: the retiring key still signs lists.

@@ -126,7 +126,7 @@ fn a_restored_ca_signs_no_list_until_it_resumes_and_then_keeps_later_revocations
         ca.issue(&Subject::new(Role::Admin, "anna"), now).err(),
         ca.export(weld.node(), "weld", now).err(),
     ];
-    assert!(errors.iter().all(|error| error.as_ref().is_some_and(AuthorityError::is_held)), "{errors:?}");
+    assert!(errors.iter().all(|error| matches!(error, Some(AuthorityError::Held))), "{errors:?}");
     assert!(!ca.merge(&newest, now).unwrap() && restored.list().number == 1);
 
     assert!(ca.resume(Some(&newest), now).unwrap().contains(&old.node()));

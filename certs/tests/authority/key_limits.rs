@@ -14,9 +14,15 @@ fn limit(rate: &str) -> Option<KeyLimit> {
 
 fn create(ca: &TestCa, rate: &str) -> ApiKeyId {
     let (models, methods) = (vec!["*".to_owned()], vec!["infer".to_owned()]);
-    let order =
-        ApiKeyOrder { name: "shop".to_owned(), models, methods, lifetime: None, rate: None, burst: None };
-    ca.authority.create_key_with_rate("anna", &order, rate.parse().ok(), ca.now).unwrap().id()
+    let order = ApiKeyOrder {
+        name: "shop".to_owned(),
+        models,
+        methods,
+        lifetime: None,
+        rate: rate.parse().ok(),
+        burst: None,
+    };
+    ca.authority.create_key("anna", &order, ca.now).unwrap().id()
 }
 
 fn trust(ca: &TestCa) -> Trust {
@@ -38,7 +44,7 @@ fn an_update_changes_only_the_limit_and_is_audited() {
     assert_eq!(seen, ["api_key_updated", "carl", "limit 10/s, burst 10 -> 30/min, burst 1"]);
     assert_eq!(trust(&ca).keys(), [ApiKey { rate: Some(1), ..before }]);
 
-    // The limit outlasts a restart and further lists, in a file without a field that an earlier release would reject.
+    // The limit outlasts a restart and further lists, and the registry's format stays.
     ca.reopened().rotation_start(ca.now).unwrap();
     assert_eq!(limits(&Trust::own(&ca.reopened().trust().unwrap()).unwrap())[&id], limit("30/min"));
     assert!(!fs::read_to_string(ca.file("registry.json")).unwrap().contains("revision"));
@@ -52,20 +58,6 @@ fn a_revoked_key_and_a_burst_that_overflows_are_rejected() {
     assert!(ca.authority.update_key("anna", id, huge, ca.now).unwrap_err().to_string().contains("century"));
     ca.authority.revoke_key(id, ca.now).unwrap();
     assert!(ca.authority.update_key("anna", id, None, ca.now).unwrap_err().to_string().contains("revoked"));
-}
-
-#[test]
-fn an_earlier_release_finds_every_recent_limit_and_no_further_valid_key() {
-    let ca = TestCa::new();
-    let id = create(&ca, "0.5");
-    for rate in 2..=40 {
-        ca.authority.update_key("anna", id, limit(&rate.to_string()), ca.now).unwrap();
-    }
-    // The released type skips the revisions, as such a gateway does.
-    let listed = ca.list().keys;
-    assert_eq!(Vec::from_iter(listed.iter().map(|key| key.rate.unwrap())), Vec::from_iter((8..=40).rev()));
-    assert!(listed[1..].iter().all(|key| key.is_over(1) && key.methods.is_empty()));
-    assert_eq!(trust(&ca).keys(), &listed[..1]);
 }
 
 #[test]
@@ -130,7 +122,7 @@ fn revisions_count_toward_the_size_of_the_keys() {
         let (models, methods) = (vec!["m".repeat(128); patterns], vec!["infer".to_owned()]);
         let order =
             ApiKeyOrder { name: "shop".to_owned(), models, methods, lifetime: None, rate: None, burst: None };
-        ca.authority.create_key(&order, ca.now).ok().map(|key| key.id())
+        ca.authority.create_key("anna", &order, ca.now).ok().map(|key| key.id())
     };
     let ids: Vec<_> = [16, 1].into_iter().flat_map(|patterns| iter::from_fn(move || add(patterns))).collect();
     let update = |id: &ApiKeyId| ca.authority.update_key("anna", *id, limit("30/min"), ca.now);

@@ -14,7 +14,7 @@ fn order(name: &str) -> ApiKeyOrder {
         models: vec!["defect*".to_owned()],
         methods: vec!["infer".to_owned()],
         lifetime: Some(API_KEY_LIFETIME),
-        rate: Some(5),
+        rate: "5".parse().ok(),
         burst: None,
     }
 }
@@ -32,7 +32,7 @@ fn published_keys(ca: &TestCa) -> Vec<lineside_wire::ApiKey> {
 fn a_key_is_told_to_every_gateway_without_its_secret_and_gone_when_it_is_taken_back() {
     let ca = TestCa::new();
     let before = ca.list().number;
-    let key = ca.authority.create_key(&order("press-7"), ca.now).unwrap();
+    let key = ca.authority.create_key("anna", &order("press-7"), ca.now).unwrap();
     let line = ca.last_line();
     assert_eq!((line["event"].as_str(), line["name"].as_str()), (Some("api_key_created"), Some("press-7")));
     assert_eq!(line["key"], key.id().to_string());
@@ -62,7 +62,7 @@ fn an_order_that_could_do_nothing_is_refused_and_nothing_is_told() {
     let with = |change: fn(&mut ApiKeyOrder)| {
         let mut order = order("press-7");
         change(&mut order);
-        ca.authority.create_key(&order, ca.now).unwrap_err()
+        ca.authority.create_key("anna", &order, ca.now).unwrap_err()
     };
     let text = |change| match with(change) {
         AuthorityError::ApiKey(text) => text,
@@ -77,7 +77,7 @@ fn an_order_that_could_do_nothing_is_refused_and_nothing_is_told() {
     assert!(text(|order| order.methods = vec!["x*".to_owned()]).contains("no method"));
     assert!(text(|order| order.lifetime = Some(Duration::ZERO)).contains("1 s"));
     assert!(text(|order| order.lifetime = Some(Duration::MAX)).contains("days"));
-    assert!(text(|order| order.rate = Some(0)).contains('0'));
+    assert!(text(|order| order.burst = Some(0)).contains('0'));
     assert!(text(|order| (order.rate, order.burst) = (None, Some(3))).contains("requires a rate"));
     assert_eq!((ca.list().number, ca.authority.keys(ca.now).unwrap().len()), (before, 0));
 }
@@ -91,10 +91,10 @@ fn a_local_only_key_stays_so_through_another_holder_and_a_rotation() {
         ..order("press-7")
     };
     for methods in [0, 16] {
-        let error = ca.authority.create_key(&local(methods), ca.now).unwrap_err().to_string();
+        let error = ca.authority.create_key("anna", &local(methods), ca.now).unwrap_err().to_string();
         assert!(error.contains("needs 1 to 15"), "{error}");
     }
-    ca.authority.create_key(&local(15), ca.now).unwrap();
+    ca.authority.create_key("anna", &local(15), ca.now).unwrap();
     elsewhere.authority.merge(&ca.authority.trust().unwrap(), ca.now).unwrap();
     elsewhere.authority.rotation_start(ca.now).unwrap();
     assert!(matches!(&elsewhere.list().keys[..], [key] if key.is_local_only() && key.may_call("infer")));
@@ -106,7 +106,7 @@ fn a_key_of_an_encrypted_authority_needs_its_passphrase() {
     ca.authority.set_passphrase(Some("correct horse")).unwrap();
     assert!(matches!(Authority::load(&ca.directory()), Err(AuthorityError::Locked(_))));
     let unlocked = Authority::unlock(&ca.directory(), "correct horse").unwrap();
-    unlocked.create_key(&order("press-7"), ca.now).unwrap();
+    unlocked.create_key("anna", &order("press-7"), ca.now).unwrap();
     assert_eq!(published_keys(&ca).len(), 1);
 }
 
@@ -115,7 +115,7 @@ fn a_copy_that_made_changes_alone_does_not_bring_a_key_back_once_it_hears_of_it(
     let ca = TestCa::new();
     let gone = order("gone");
     let kept = order("kept");
-    let gone = ca.authority.create_key(&gone, ca.now).unwrap();
+    let gone = ca.authority.create_key("anna", &gone, ca.now).unwrap();
     let elsewhere = ca.copy();
     let member = Trust::own(&ca.authority.trust().unwrap()).unwrap();
     ca.authority.revoke_key(gone.id(), ca.now).unwrap();
@@ -123,7 +123,7 @@ fn a_copy_that_made_changes_alone_does_not_bring_a_key_back_once_it_hears_of_it(
     assert!(member.keys().is_empty());
     // The stale copy publishes until its list has the higher number.
     for _ in 0..3 {
-        elsewhere.authority.create_key(&kept, ca.now).unwrap();
+        elsewhere.authority.create_key("anna", &kept, ca.now).unwrap();
     }
     let stale = member.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
     assert!(stale.keys().iter().all(|key| key.name == "kept") && stale.lacks_revocations());
@@ -138,11 +138,11 @@ fn a_copy_that_made_changes_alone_does_not_bring_a_key_back_once_it_hears_of_it(
 #[test]
 fn two_machines_with_the_key_come_to_one_list_of_keys() {
     let ca = TestCa::new();
-    let old = ca.authority.create_key(&order("old"), ca.now).unwrap();
+    let old = ca.authority.create_key("anna", &order("old"), ca.now).unwrap();
     let elsewhere = ca.copy();
     let copy = &elsewhere.authority;
     ca.authority.revoke_key(old.id(), ca.now).unwrap();
-    copy.create_key(&order("of the copy"), ca.now).unwrap();
+    copy.create_key("anna", &order("of the copy"), ca.now).unwrap();
     let ours = ca.authority.trust().unwrap();
     let theirs = copy.trust().unwrap();
     assert!(ca.authority.merge(&theirs, ca.now).unwrap());

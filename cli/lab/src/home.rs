@@ -266,7 +266,7 @@ mod tests {
         use lineside_member::config::{Settings, Sources};
         let home = Home::make(PLAN).unwrap();
         let loaded = Settings::load(&Sources { file: Some(home.settings()), ..Sources::default() });
-        let config = loaded.expect("the settings are valid").base.config;
+        let config = loaded.expect("the settings are valid").config;
         assert_eq!(config.node.sessions.map(std::num::NonZeroU32::get), Some(1));
         assert_eq!(config.jobs.engine, PLAN.engine);
     }

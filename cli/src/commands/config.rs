@@ -103,7 +103,7 @@ fn check(args: CheckArgs) -> Outcome {
 }
 
 /// Prints the burst that applies to a rate limit that `file` sets, since a short test would seem to find no limit.
-fn note_burst(file: &crate::config::LoadedConfig, burst_in_force: u32) {
+fn note_burst(file: &crate::config::Settings, burst_in_force: u32) {
     let rate = file.config.gateway.client_rate();
     let burst =
         if file.origins.contains_key("gateway.burst") { file.config.gateway.burst } else { burst_in_force };

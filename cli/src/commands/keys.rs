@@ -160,11 +160,6 @@ fn describe_limit(limit: Option<KeyLimit>) -> String {
     limit.map_or("default".to_owned(), |limit| limit.to_string())
 }
 
-/// Returns the members as the local one knows them, or `None` if it does not run or respond.
-fn cluster_members(ca: &LocalAuthority) -> Option<Vec<MemberRow>> {
-    ca.is_published().then(|| members_from_here(&ca.config).ok()).flatten()
-}
-
 impl ListedKey {
     fn new(row: &ApiKeyRow, limit: Option<KeyLimit>) -> Self {
         let mut shown = row.clone();
@@ -230,11 +225,11 @@ impl CreateArgs {
             models: or(self.model, vec!["*".to_owned()]),
             methods: methods.iter().cloned().chain(restriction).collect(),
             lifetime: self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0,
-            rate: None,
+            rate: self.rate,
             burst: self.burst.map(NonZeroU32::get),
         };
         let ca = self.ca.open(what)?;
-        let key = ca.authority.create_key_with_rate(&super::connect::local_user(), &order, self.rate, ca.now);
+        let key = ca.authority.create_key(&super::connect::local_user(), &order, ca.now);
         let key = key.map_err(|error| unusable_authority(what, &error))?;
         let created = NewKey {
             id: key.id().to_string(),

@@ -8,8 +8,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use lineside_certs::{AccessRole, roles};
 use lineside_client::{AskError, Client, Standing};
-use lineside_gateway::{CODE_LIFETIME, GatewayConfig, LoginRequest, LoginResponse, SESSION_LIFETIME};
-use lineside_wire::FaultCode;
+use lineside_gateway::{CODE_LIFETIME, GatewayConfig, LoginParams, LoginResult, SESSION_LIFETIME};
 use serde::Serialize;
 
 use super::{
@@ -73,22 +72,14 @@ impl LoginArgs {
             LoginRole::Operator => AccessRole::Operator,
             LoginRole::Engineer => AccessRole::Engineer,
         };
-        let mut params = LoginRequest::new(self.name.unwrap_or_else(|| role.as_str().to_owned()), role);
-        params.passphrase = passphrase.as_deref().cloned();
+        let name = self.name.unwrap_or_else(|| role.as_str().to_owned());
+        let params = LoginParams { name, passphrase: passphrase.as_deref().cloned(), role };
         let (login, url) = runtime()?.block_on(async {
             let client = connect(&options.identity, &options.addresses).await?;
             let login = create(&client, &options, &params).await;
             client.close().await;
             login
         })?;
-        if login.role() != role {
-            return Err(Failure::new(
-                Exit::Failure,
-                WHAT,
-                "the running member does not know this role",
-                "upgrade it",
-            ));
-        }
         let http = login.http.parse().or_fail(
             Exit::Failure,
             WHAT,
@@ -120,8 +111,8 @@ impl LoginArgs {
 async fn create(
     client: &Client,
     options: &ConnectOptions,
-    params: &LoginRequest,
-) -> Result<(LoginResponse, Option<GatewayUrl>), Failure> {
+    params: &LoginParams,
+) -> Result<(LoginResult, Option<GatewayUrl>), Failure> {
     let list = members(client).await?;
     let named: Vec<_> =
         options.addresses.iter().take(1).flat_map(|text| text.to_socket_addrs()).flatten().collect();
@@ -140,9 +131,6 @@ async fn create(
 
 fn not_created(error: &AskError) -> Failure {
     match error {
-        AskError::Refused { fault, .. } if fault.code == FaultCode::MethodNotFound => {
-            Failure::new(Exit::Failure, WHAT, "the running member is from an earlier release", "restart it")
-        }
         AskError::Refused { fault, .. } => Failure::new(Exit::Failure, WHAT, fault.message.clone(), ""),
         error => call_failed(error),
     }

@@ -226,7 +226,7 @@ fn start(
         on_started: Some(banner_callback(loaded.config.clone())),
         ..RunOptions::default()
     };
-    Ok(member::run_with_settings(&loaded, roles, &options)?)
+    Ok(member::run(&loaded, roles, &options)?)
 }
 
 /// Replaces this process by `exec`, with the same command line. Returns only if that fails.

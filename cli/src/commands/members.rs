@@ -86,7 +86,6 @@ struct Listing {
 
 impl Listing {
     async fn of(client: &Client, list: MembersResult) -> Self {
-        // A member of an earlier release measures no links.
         let links =
             client.ask_member(list.answered_by, roles::MEMBER_LINKS, &Empty {}).await.unwrap_or_default();
         Self { list, links }

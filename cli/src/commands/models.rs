@@ -196,7 +196,7 @@ async fn predicted_times(client: &Client, roster: &Roster, name: &ModelName) -> 
     let gateways = roster.gateways().into_iter().filter(|gateway| gateway.standing == Standing::Alive);
     let calls = gateways.take(PREDICTING_GATEWAYS_MAX).map(async |gateway| {
         let call = client.ask_member::<_, PredictionsResult>(gateway.node, GATEWAY_PREDICTIONS, &params);
-        // A gateway of an earlier release predicts nothing, and one that hangs must not hold up the list.
+        // A gateway that hangs must not hold up the list.
         let result = tokio::time::timeout(PREDICTIONS_TIMEOUT, call).await.ok().and_then(Result::ok);
         result.unwrap_or_default().times.into_iter().map(move |time| (gateway.name.to_string(), time))
     });

@@ -9,7 +9,7 @@ pub(super) mod source;
 
 use clap::{Args, Subcommand, ValueEnum};
 use lineside_certs::roles;
-use lineside_records::{InspectionRecord, RecordId, Verdict};
+use lineside_records::{Record, RecordId, Verdict};
 use serde::Serialize;
 
 use self::{
@@ -116,7 +116,7 @@ enum TrueVerdict {
 
 #[derive(Debug, Serialize)]
 struct Listing {
-    records: Vec<InspectionRecord>,
+    records: Vec<Record>,
     /// Whether `--limit` has left records out.
     more: bool,
     unreachable: Vec<String>,

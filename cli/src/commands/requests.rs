@@ -147,13 +147,7 @@ async fn fetch(client: &Client, rows: &[MemberRow], row: &MemberRow) -> Option<V
         requests
             .into_iter()
             .chain(errors)
-            .map(|mut request| {
-                // A gateway of an earlier release reports only one kind.
-                if request.kinds.is_empty() {
-                    request.kinds.push(request.kind.clone());
-                }
-                Request { gateway: gateway.clone(), ..request }
-            })
+            .map(|request| Request { gateway: gateway.clone(), ..request })
             .collect(),
     )
 }

@@ -130,7 +130,6 @@ async fn decide(
     let version = canary(&rows, (name, named), order)?;
     let mut request = RolloutRequest::from(RolloutParams { model: Some(name.clone()), order: Some(order) });
     (request.version, request.force) = (Some(version), named.is_some());
-    // A node of 0.6.0 applies the command to its newest record, so only nodes that list this canary get it.
     let is_canary =
         |own: &ModelInfo| own.name == *name && own.version == version && own.rollout_state().is_some();
     let holders = rows.into_iter().filter(|row| row.member.iter().flat_map(|it| &it.models).any(is_canary));
@@ -244,8 +243,6 @@ async fn call_nodes(
                 let to_row = |rollout| NodeRollout { name: label(rows, row), node: row.node, rollout };
                 rollouts.extend(result.rollouts.into_iter().map(to_row));
             }
-            // A node of an earlier release has no canaries: a new version takes over there at once.
-            Err(AskError::Refused { fault, .. }) if fault.code == FaultCode::MethodNotFound => {}
             Err(error) => {
                 let lacks_model = matches!(&error, AskError::Refused { fault, .. } if fault.code == FaultCode::ModelNotFound);
                 if params.order.is_none() && !lacks_model {

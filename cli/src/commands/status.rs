@@ -109,8 +109,6 @@ struct Status {
     stations: StationCount,
     /// The gateways' HTTP addresses.
     gateways: Vec<SocketAddr>,
-    /// Deprecated: the same as `gateways`, under the key of earlier releases.
-    doors: Vec<SocketAddr>,
     /// The version of the newest trust list.
     trust: u64,
     /// The members that hold the CA key.
@@ -162,7 +160,6 @@ impl Status {
             numbers,
             member_counts: member_counts(rows),
             stations: StationCount::default(),
-            doors: gateways.clone(),
             gateways,
             trust: newest_trust(rows),
             authorities: rows.iter().filter(has_key).map(|row| label(rows, row)).collect(),

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
 use lineside_gateway::upstream_report::{CHECK_TIMEOUT, CheckParams, CheckResult, CheckRow, UpstreamReport};
 use lineside_mesh::Destination;
-use lineside_wire::{Empty, FaultCode, MemberRow, method};
+use lineside_wire::{Empty, MemberRow, method};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -50,8 +50,6 @@ struct GatewayReport {
     name: String,
     #[serde(flatten)]
     report: UpstreamReport,
-    /// Whether the gateway runs a release without upstreams.
-    outdated: bool,
     /// Why there is no report.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -110,14 +108,8 @@ impl Listing {
 
 impl GatewayReport {
     fn new(name: String, response: Result<UpstreamReport, AskError>) -> Self {
-        let (report, outdated, error) = match response {
-            Ok(report) => (report, false, None),
-            Err(AskError::Refused { fault, .. }) if fault.code == FaultCode::MethodNotFound => {
-                (UpstreamReport::default(), true, None)
-            }
-            Err(error) => (UpstreamReport::default(), false, Some(error.to_string())),
-        };
-        Self { name, report, outdated, error }
+        let error = response.as_ref().err().map(ToString::to_string);
+        Self { name, report: response.unwrap_or_default(), error }
     }
 }
 

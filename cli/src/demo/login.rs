@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use anyhow::{Context as _, ensure};
 use lineside_certs::{AccessRole, roles};
 use lineside_client::Client;
-use lineside_gateway::{LoginRequest, LoginResponse};
+use lineside_gateway::{LoginParams, LoginResult};
 use lineside_lab::{Http, LocalCluster};
 use serde_json::{Value, json};
 
@@ -37,8 +37,8 @@ async fn code(cluster: &LocalCluster) -> anyhow::Result<String> {
     let admin = Client::connect(cluster.home().admin(), [gateway]).await?;
     let members = admin.members().await?.members;
     let row = members.iter().find(|row| row.address == gateway).context("the gateway is not a member")?;
-    let params = LoginRequest::new("operator".to_owned(), AccessRole::Operator);
-    let login: Result<LoginResponse, _> = admin.ask_member(row.node, roles::LOGIN_CREATE, &params).await;
+    let params = LoginParams { name: "operator".to_owned(), passphrase: None, role: AccessRole::Operator };
+    let login: Result<LoginResult, _> = admin.ask_member(row.node, roles::LOGIN_CREATE, &params).await;
     admin.close().await;
     Ok(login?.code)
 }

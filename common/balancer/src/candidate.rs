@@ -15,8 +15,6 @@ pub struct Served {
     pub state: ModelState,
     /// Whether the node loads the model when it is called. Until then, the node is a last resort.
     pub on_demand: bool,
-    /// Whether the node supports structured output. Earlier releases ignore a schema.
-    pub keeps_schemas: bool,
     /// Whether the cluster has withdrawn this version. No call may name it then.
     pub is_withdrawn: bool,
     /// The version with which the node responds to a call that names none. `None` if that is withdrawn, or a canary
@@ -65,8 +63,6 @@ pub enum Wanted<'a> {
     Anything,
     /// A model, in one version or in any.
     Model(&'a ModelName, Option<ModelVersion>),
-    /// A model, on a node that supports structured output.
-    ModelWithSchema(&'a ModelName, Option<ModelVersion>),
 }
 
 /// Whether a candidate can take a call.
@@ -80,8 +76,6 @@ pub(crate) enum Fit {
     NotReady(ModelState),
     /// Only other versions of the model are present.
     OtherVersion,
-    /// The node would ignore the call's schema.
-    NoSchemas,
     /// The model is not present.
     Unknown,
 }
@@ -91,11 +85,10 @@ impl Fit {
     const fn rank(self) -> u8 {
         match self {
             Self::Unknown => 0,
-            Self::NoSchemas => 1,
-            Self::OtherVersion => 2,
-            Self::NotReady(_) => 3,
-            Self::OnDemand => 4,
-            Self::Ready => 5,
+            Self::OtherVersion => 1,
+            Self::NotReady(_) => 2,
+            Self::OnDemand => 3,
+            Self::Ready => 4,
         }
     }
 }
@@ -104,7 +97,7 @@ impl Wanted<'_> {
     pub(crate) const fn model(&self) -> Option<&ModelName> {
         match self {
             Self::Anything => None,
-            Self::Model(model, _) | Self::ModelWithSchema(model, _) => Some(model),
+            Self::Model(model, _) => Some(model),
         }
     }
 }
@@ -117,17 +110,12 @@ impl Candidate {
 
     /// Returns the best fit, and the position of its version in [`Self::models`]. Of equal fits, the last counts.
     pub(crate) fn find(&self, wanted: Wanted<'_>) -> (Fit, Option<usize>) {
-        let (name, version, has_schema) = match wanted {
-            Wanted::Anything => return (Fit::Ready, None),
-            Wanted::Model(name, version) => (name, version, false),
-            Wanted::ModelWithSchema(name, version) => (name, version, true),
-        };
+        let Wanted::Model(name, version) = wanted else { return (Fit::Ready, None) };
         let Serves::Models(models) = &self.serves else { return (Fit::Ready, None) };
         let mut best = (Fit::Unknown, None);
         for index in self.versions_of(name) {
             let served = &models[index];
             let fit = match served.state {
-                _ if has_schema && !served.keeps_schemas => Fit::NoSchemas,
                 _ if version.is_some_and(|version| version != served.version || served.is_withdrawn) => {
                     Fit::OtherVersion
                 }
@@ -150,10 +138,8 @@ impl Candidate {
         position: Option<usize>,
     ) -> Option<ModelVersion> {
         match wanted {
-            Wanted::Model(_, None) | Wanted::ModelWithSchema(_, None) => {
-                self.models().get(position?)?.default
-            }
-            Wanted::Anything | Wanted::Model(..) | Wanted::ModelWithSchema(..) => None,
+            Wanted::Model(_, None) => self.models().get(position?)?.default,
+            Wanted::Anything | Wanted::Model(..) => None,
         }
     }
 

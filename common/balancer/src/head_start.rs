@@ -7,10 +7,7 @@ use std::{fmt, ops::Range};
 
 use bytes::Bytes;
 use lineside_mesh::{Mesh, Outbound, PartialCall};
-use lineside_wire::{
-    CallContext, InferParams, NodeId, client_share::ClientParams, line::LineParams, method,
-    timing::PredictedTime,
-};
+use lineside_wire::{CallContext, InferParams, NodeId, method, timing::PredictedTime};
 use tokio::time::Instant;
 
 use crate::{balancer::Booking, call::InferCall};
@@ -18,7 +15,6 @@ use crate::{balancer::Booking, call::InferCall};
 /// The peer that was picked for a predicted call, and the bytes that it has got.
 pub struct HeadStart {
     predicted: InferCall,
-    client: u16,
     pub(crate) node: NodeId,
     pub(crate) runner_up: Option<PredictedTime>,
     /// `None` for the node in this process, which needs no head start.
@@ -29,10 +25,9 @@ pub struct HeadStart {
 }
 
 impl HeadStart {
-    pub(crate) const fn new(predicted: InferCall, client: u16, booking: Booking, mesh: Option<Mesh>) -> Self {
+    pub(crate) const fn new(predicted: InferCall, booking: Booking, mesh: Option<Mesh>) -> Self {
         Self {
             predicted,
-            client,
             node: booking.to.node,
             runner_up: booking.runner_up,
             mesh,
@@ -52,13 +47,7 @@ impl HeadStart {
             let timeout_us = u64::try_from((*deadline - Instant::now()).as_micros()).ok();
             let (method, payload) = (method::INFER, payload.clone());
             let context = CallContext { timeout_us, ..context.clone() };
-            self.partial = if context.is_line() {
-                mesh.call_partial(to, Outbound { method, context, params: LineParams::new(params), payload })
-                    .await
-            } else {
-                let params = ClientParams::new(params, self.client);
-                mesh.call_partial(to, Outbound { method, context, params, payload }).await
-            };
+            self.partial = mesh.call_partial(to, Outbound { method, context, params, payload }).await;
         }
         if let Some(partial) = &mut self.partial {
             partial.forward(available, read).await;

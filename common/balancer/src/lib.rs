@@ -80,7 +80,6 @@ mod balancer;
 mod budget;
 mod call;
 mod candidate;
-mod compat;
 mod failover;
 mod head_start;
 mod latency;

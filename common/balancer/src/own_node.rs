@@ -27,15 +27,4 @@ pub trait OwnNode: Debug + Send + Sync + 'static {
         payload: &PayloadBuilder,
         context: &CallContext,
     ) -> Option<BoxFuture<'static, Result<InferReply, CallFailure>>>;
-
-    /// Like [`Self::infer`], for a gateway's client with a share of its own in a full queue.
-    fn infer_for(
-        &self,
-        _client: u16,
-        params: &InferParams,
-        payload: &PayloadBuilder,
-        context: &CallContext,
-    ) -> Option<BoxFuture<'static, Result<InferReply, CallFailure>>> {
-        self.infer(params, payload, context)
-    }
 }

@@ -56,7 +56,7 @@ pub struct Pool<T> {
     transport: T,
     balancer: Arc<Balancer>,
     budget: Arc<Budget>,
-    tries: Tries,
+    tries: Arc<Tries>,
     own_node: Option<Arc<dyn OwnNode>>,
 }
 
@@ -101,35 +101,11 @@ impl Tries {
 }
 
 impl Pool<Mesh> {
-    /// Boxes [`Pool::infer_by`], so that the call path is compiled once here rather than in each calling crate.
-    ///
-    /// # Errors
-    /// See [`Pool::infer`].
-    pub fn infer_boxed(
-        &self,
-        tries: Arc<Tries>,
-        call: InferCall,
-    ) -> BoxFuture<'_, Result<InferReply, CallError>> {
-        Box::pin(async move { self.infer_by(&tries, call).await })
-    }
-
-    /// Runs like [`Self::infer_boxed`], but borrows the call so that the caller can reuse it after a failure.
-    pub fn infer_borrowed<'a>(
-        &'a self,
-        tries: Arc<Tries>,
-        call: &'a InferCall,
-    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        Box::pin(race::run(self, tries, call, None))
-    }
-
-    /// Runs like [`Self::infer_borrowed`] for the caller of `transit`, and records the call's network times there.
-    pub fn infer_tracked<'a>(
-        &'a self,
-        tries: Arc<Tries>,
-        call: &'a InferCall,
-        transit: &'a Transit,
-    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        Box::pin(race::run(self, tries, call, Some(transit)))
+    /// Names [`Self::infer`], so that other crates link to this crate's instance and compile none. Nothing calls this.
+    pub fn instantiate() {
+        std::hint::black_box(
+            Self::infer as for<'a> fn(&'a Self, &'a InferCall, _, Option<&'a Transit>) -> BoxFuture<'a, _>,
+        );
     }
 
     /// Picks the peer for a call whose payload is still arriving. Of the `predicted` payload, only the length counts.
@@ -145,7 +121,7 @@ impl Pool<Mesh> {
         })?;
         let booking = self.balancer.book(&lease)?;
         let is_remote = self.own_node.as_ref().is_none_or(|own| own.node() != booking.to.node);
-        Some(HeadStart::new(predicted, transit.client(), booking, is_remote.then(|| self.transport.clone())))
+        Some(HeadStart::new(predicted, booking, is_remote.then(|| self.transport.clone())))
     }
 }
 
@@ -154,7 +130,7 @@ impl<T: Transport> Pool<T> {
     ///
     /// The pools of one process share a balancer and a budget, so that each accounts for the others' calls.
     pub fn new(transport: T, balancer: Arc<Balancer>, budget: Arc<Budget>) -> Self {
-        Self { transport, balancer, budget, tries: Tries::default(), own_node: None }
+        Self { transport, balancer, budget, tries: Arc::default(), own_node: None }
     }
 
     /// Sets the in-process node. Calls to it bypass the network, and it wins a tie while it can run a call at once.
@@ -167,7 +143,7 @@ impl<T: Transport> Pool<T> {
     /// Sets the retry policy.
     #[must_use]
     pub fn with_tries(mut self, tries: Tries) -> Self {
-        self.tries = tries;
+        self.tries = Arc::new(tries);
         self
     }
 
@@ -189,22 +165,21 @@ impl<T: Transport> Pool<T> {
         self.budget.counts()
     }
 
-    /// Runs one inference, failing over to other peers within the call's deadline.
+    /// Runs one inference, failing over to other peers within the call's deadline. `tries` replaces the pool's retry
+    /// policy, and `transit` gets the call's network times.
     ///
     /// Dropping the future cancels the call, also at the peer.
     ///
     /// # Errors
     /// No attempt succeeded in time. The error indicates why, and whether the model may have run.
-    pub async fn infer(&self, call: InferCall) -> Result<InferReply, CallError> {
-        self.infer_by(&self.tries, call).await
-    }
-
-    /// Runs one inference with the retry policy `tries` instead of the pool's.
-    ///
-    /// # Errors
-    /// See [`Pool::infer`].
-    pub async fn infer_by(&self, tries: &Tries, call: InferCall) -> Result<InferReply, CallError> {
-        race::run(self, tries, &call, None).await
+    #[inline(never)]
+    pub fn infer<'a>(
+        &'a self,
+        call: &'a InferCall,
+        tries: Option<Arc<Tries>>,
+        transit: Option<&'a Transit>,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        Box::pin(race::run(self, tries.unwrap_or_else(|| Arc::clone(&self.tries)), call, transit))
     }
 
     /// Leases an untried peer for the next attempt. With `may_reuse_peer`, falls back to a tried one if no other is

@@ -180,11 +180,6 @@ impl Roster {
                 version: model.version,
                 state: model.state,
                 on_demand: model.engine.as_ref().is_some_and(|engine| engine.on_demand),
-                keeps_schemas: model
-                    .engine
-                    .as_ref()
-                    .and_then(|engine| engine.text)
-                    .is_some_and(|text| text.keeps_schemas),
                 is_withdrawn: model.takes_requests() && is_withdrawn(model),
                 default: defaults.get(&model.name).copied(),
             });

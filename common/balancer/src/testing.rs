@@ -29,7 +29,6 @@ pub(crate) fn node(name: &str, slots: u32) -> Candidate {
             on_demand: false,
             is_withdrawn: false,
             default: Some(ModelVersion(1)),
-            keeps_schemas: false,
         }]),
     }
 }

@@ -30,9 +30,6 @@ pub struct TextCall {
     /// The node that has the prompt's prefix cached, and the load below which it is preferred. At a higher load,
     /// queueing costs more than a new prefill.
     pub known_at: Option<(NodeId, u32)>,
-    /// Whether a `response_format` or a `tool_choice` constrains the output. If so, only nodes that support structured
-    /// output are used.
-    pub has_schema: bool,
 }
 
 impl TextCall {

@@ -64,7 +64,8 @@ impl Transit {
 
     /// Returns the hash by which nodes know the caller.
     #[inline]
-    pub(crate) const fn client(&self) -> u16 {
+    #[must_use]
+    pub const fn client(&self) -> u16 {
         // Fibonacci hashing: the addresses of a LAN differ in few bits.
         (self.caller.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
     }

@@ -191,7 +191,7 @@ fn held(holdings: &Holdings, now: u64) -> Vec<Loss> {
 
 fn unknown() -> Loss {
     let what = "any stations, jobs and records, which it did not report";
-    Loss::new(LossKind::Unknown, what, "check that it responds, and upgrade it if it runs an earlier release")
+    Loss::new(LossKind::Unknown, what, "check that it responds")
 }
 
 #[cfg(test)]

@@ -45,8 +45,8 @@ pub struct PeerAddresses {
     /// The additional addresses that the member advertises.
     #[serde(default)]
     offered: Vec<SocketAddr>,
-    /// The observed source IP with the announced port. This is the only usable address of an earlier release that
-    /// announces the wrong interface.
+    /// The observed source IP with the announced port. This is the only usable address of a member that announces
+    /// the wrong interface.
     #[serde(default)]
     source: Option<SocketAddr>,
     /// The address of the last successful dial, unless that is the announced one.

@@ -83,7 +83,7 @@ const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 /// is 20. The id carries this signal because the server must choose its transport config on the first packet.
 pub(crate) const LARGE_MTU_CID_BYTES: usize = 16;
 
-/// The length with which a client also requests [`Flow::Paced`]. Earlier releases give it the default config.
+/// The length with which a client also requests [`Flow::Paced`].
 pub(crate) const PACED_CID_BYTES: usize = 17;
 
 /// How far a connection's senders may be ahead of their readers.

@@ -213,9 +213,6 @@ impl From<CloseCode> for VarInt {
 /// The close reason that distinguishes a retired CA from a revoked certificate. Peers match on this text.
 const RETIRED_AUTHORITY: &str = "the CA that signed the certificate is no longer trusted";
 
-/// The same in releases before 0.3.0. Taken for a revocation, it would stop the member's stations.
-const RETIRED_AUTHORITY_OLD: &str = "the authority that signed the certificate is trusted no longer";
-
 /// Returns the close code and reason that report a rejection to the peer.
 pub(crate) const fn close_for(refusal: Refusal) -> (CloseCode, &'static str) {
     match refusal {
@@ -237,7 +234,7 @@ pub(crate) const fn close_for(refusal: Refusal) -> (CloseCode, &'static str) {
 fn refusal_from_close(close: &ApplicationClose) -> Option<Refusal> {
     let is = |code: CloseCode| close.error_code == VarInt::from(code);
     if is(CloseCode::Revoked) {
-        let retired = close.reason == RETIRED_AUTHORITY || close.reason == RETIRED_AUTHORITY_OLD;
+        let retired = close.reason == RETIRED_AUTHORITY;
         return Some(if retired { Refusal::RetiredAuthority } else { Refusal::Revoked });
     }
     if is(CloseCode::NotAMember) {

@@ -3,10 +3,14 @@
 use lineside_certs::PeerIdentity;
 use lineside_wire::{Fault, FaultCode, Greeting, PROTOCOL_VERSION};
 
+/// The oldest release whose members can be in a cluster with this one.
+const RELEASE_MIN: [u32; 3] = [0, 7, 0];
+
 /// Validates a peer's greeting against its certificate and the local greeting.
 ///
 /// # Errors
-/// The protocol version or the cluster differs, or the member state does not match the certificate.
+/// The protocol version or the cluster differs, the member state does not match the certificate, or its release is
+/// too old.
 pub(crate) fn check(theirs: Greeting, own: &Greeting, peer: &PeerIdentity) -> Result<Greeting, Fault> {
     let reject = |text: String| Err(Fault::new(FaultCode::PermissionDenied, text));
     if theirs.protocol != PROTOCOL_VERSION {
@@ -32,6 +36,26 @@ pub(crate) fn check(theirs: Greeting, own: &Greeting, peer: &PeerIdentity) -> Re
         Some(_) if !peer.role.is_member() => {
             reject(format!("the role {} cannot be a cluster member", peer.role))
         }
+        Some(member) if is_too_old(&member.software) => reject(format!(
+            "{} runs Lineside {}, and members of this release need 0.7.0 or later: upgrade it",
+            member.name, member.software
+        )),
         Some(_) | None => Ok(theirs),
+    }
+}
+
+fn is_too_old(software: &str) -> bool {
+    let numbers: Result<Vec<u32>, _> = software.split('.').map(str::parse).collect();
+    numbers.is_ok_and(|numbers| numbers[..] < RELEASE_MIN[..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_compare_by_number() {
+        assert!(["0.1.0", "0.6.0", "0.6.12"].into_iter().all(is_too_old));
+        assert!(!["0.7.0", "0.10.0", "1.0.0", "0.8.0-rc.1"].into_iter().any(is_too_old));
     }
 }

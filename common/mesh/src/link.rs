@@ -104,7 +104,7 @@ pub struct LinkStatistics {
     pub queued_bytes: u64,
     /// The calls that were not sent because they would have been late.
     pub rejections: u64,
-    /// The path that calls to that member take. `None` from an earlier release.
+    /// The path that calls to that member take.
     #[serde(default)]
     pub path: Option<PathKind>,
     /// The member that relays them, if any.

@@ -278,8 +278,7 @@ impl Mesh {
         call: Outbound<P>,
         transfer: Arc<Transfer>,
     ) -> Result<Reply, CallFailure> {
-        // A peer of an earlier release sends large responses on the other connection's shared stream, where they block
-        // no small call. A part must not wait behind them there.
+        // A part's small call shares no connection with large transfers.
         let is_apart = transfer.demand.has_large_payload() || !transfer.demand.is_line;
         let peer = if is_apart && self.0.context.config.large_apart {
             self.peer_for_large(to, call.method).await?

@@ -18,7 +18,7 @@ use lineside_certs::{Credentials, PeerIdentity, Refusal};
 use lineside_wire::{CancelParams, EncodedFrame, Fault, FaultCode, Greeting, NodeId, RequestId, method};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::{
-    sync::{OnceCell, broadcast::error::RecvError},
+    sync::broadcast::error::RecvError,
     task::{JoinError, JoinSet},
     time::sleep,
 };
@@ -56,8 +56,6 @@ pub(crate) struct Peer {
     config: Arc<MeshConfig>,
     shared: SharedStream,
     link: Arc<Link>,
-    /// Whether the peer queues its responses on a link of its own, once that was asked.
-    has_links: OnceCell<bool>,
     /// What the responses to outgoing calls count as.
     inflow: Option<Inflow>,
     /// The peer's greeting, set once the connection is established.
@@ -167,7 +165,6 @@ impl Peer {
         };
         let peer = Arc::new(Self {
             link,
-            has_links: OnceCell::new(),
             inflow,
             identity,
             connection: connection.clone(),

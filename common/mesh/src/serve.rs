@@ -15,7 +15,7 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use lineside_certs::{PeerIdentity, roles};
 use lineside_wire::{
     CallContext, CancelParams, EncodedFrame, Fault, FaultCode, Greeting, Message, PayloadBuilder, RequestId,
-    Role, decode_part, line::LineParams, method, shared_part,
+    Role, decode_part, method, shared_part,
 };
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::{
@@ -341,7 +341,7 @@ impl Dispatcher {
                 let unwritten = self.connection.unwritten.clone();
                 let reply = Responder::for_request(id, permit, self.responses.clone(), limits, unwritten);
                 self.pending.calls.insert(id, reply.cancelled());
-                if context.is_line() && self.connection.peer.role.is_member() && LineParams::is_in(params) {
+                if context.is_line() && self.connection.peer.role.is_member() {
                     self.has_line_call = true;
                     self.connection.link.note_part();
                 }

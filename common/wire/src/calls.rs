@@ -180,6 +180,17 @@ pub struct InferParams {
     /// one string `value:index` or `value:index:label` per element, largest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub classification: BTreeMap<String, u32>,
+    /// A hash of a gateway's client, which then has a share of its own in a full queue. With 0, the call is the caller's.
+    #[serde(default, skip_serializing_if = "is_no_client")]
+    pub client: u16,
+    /// Confirms [`CallContext::LINE`](crate::CallContext::LINE).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub line: bool,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+const fn is_no_client(client: &u16) -> bool {
+    *client == 0
 }
 
 /// The result of `infer`.
@@ -311,10 +322,6 @@ pub struct MemberState {
     /// Whether the member forwards calls to nodes: a gateway, or `lineside up`.
     #[serde(default)]
     pub gateway: bool,
-    /// The deprecated name of [`Self::gateway`]. It is set on receipt; on sending, the value of `gateway` is used.
-    #[deprecated(note = "it is called `gateway`")]
-    #[serde(default, getter = "crate::renamed::door")]
-    pub door: bool,
     /// Increases with every start. Of two states with the same id, the one with the higher epoch is current.
     pub epoch: u64,
     /// Counts changes of this state within an epoch.
@@ -388,7 +395,6 @@ impl LoadCounts {
 impl MemberState {
     /// Creates the state of a healthy, idle member without models.
     #[must_use]
-    #[expect(deprecated, reason = "programs of earlier releases read the old name")]
     pub const fn new(node: NodeId, role: Role, address: SocketAddr) -> Self {
         Self {
             node,
@@ -399,7 +405,6 @@ impl MemberState {
             addresses: Vec::new(),
             http: None,
             gateway: false,
-            door: false,
             epoch: 0,
             revision: 0,
             draining: false,
@@ -420,19 +425,12 @@ impl MemberState {
         }
     }
 
-    /// Whether the member runs this release or an earlier one. `false` if its version is not known.
-    #[must_use]
-    pub fn runs_up_to(&self, release: [u32; 3]) -> bool {
-        let numbers: Result<Vec<u32>, _> = self.software.split('.').map(str::parse).collect();
-        numbers.is_ok_and(|numbers| numbers[..] <= release[..])
-    }
-
     /// Returns the announced address, then the additional ones: at most [`MEMBER_ADDRESSES_MAX`].
     pub fn all_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         std::iter::once(self.address).chain(self.addresses.iter().copied()).take(MEMBER_ADDRESSES_MAX)
     }
 
-    /// The fields that released members do not read, encoded for the gossip digest; `None` if all are empty.
+    /// The fields that have a gossip digest of their own, encoded for it; `None` if all are empty.
     ///
     /// # Panics
     /// Never: the fields can be encoded.
@@ -505,10 +503,6 @@ pub struct MemberRow {
     /// `success_rate`, `latency` or `leaving`. More reasons may be added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ejected: Option<String>,
-    /// The deprecated name of `ejected`. It is always sent with the value of `ejected`.
-    #[deprecated(note = "it is called `ejected`")]
-    #[serde(default, getter = "crate::renamed::rests", skip_serializing_if = "Option::is_none")]
-    pub rests: Option<String>,
     /// How often the responding gateway has ejected this member since the gateway started, by reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ejections: BTreeMap<String, u64>,
@@ -528,7 +522,6 @@ pub struct MemberRow {
 impl MemberRow {
     /// Creates the entry of a member that was just seen, has reported no state and has received no calls.
     #[must_use]
-    #[expect(deprecated, reason = "programs of earlier releases read the old name")]
     pub fn new(node: NodeId, address: SocketAddr, standing: Standing) -> Self {
         Self {
             node,
@@ -543,7 +536,6 @@ impl MemberRow {
             calls: 0,
             failures: 0,
             ejected: None,
-            rests: None,
             ejections: BTreeMap::new(),
             clock_ahead_ms: None,
             double: None,
@@ -611,6 +603,22 @@ pub struct CancelParams {
 pub struct Empty {}
 
 impl InferParams {
+    /// Creates the params of a call to a model's latest version, without inputs.
+    #[must_use]
+    pub const fn new(model: ModelName) -> Self {
+        Self {
+            model,
+            version: None,
+            inputs: Vec::new(),
+            outputs: Vec::new(),
+            parameters: BTreeMap::new(),
+            task: None,
+            classification: BTreeMap::new(),
+            client: 0,
+            line: false,
+        }
+    }
+
     /// Parameter: the longest time that the call may wait in a node's queue, in microseconds.
     pub const QUEUE_TIMEOUT: &str = "queue_timeout_us";
 }

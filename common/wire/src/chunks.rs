@@ -1,7 +1,6 @@
 //! The parameters with which nodes and gateways run a large request in chunks.
 //!
-//! A node allows chunks by keys in the map [`DeclaredInfo::parameters`](crate::DeclaredInfo::parameters). Released
-//! members relay that, whereas they would drop a new field, and released programs build the structs by literal.
+//! A node allows chunks by keys in the map [`DeclaredInfo::parameters`](crate::DeclaredInfo::parameters).
 
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ pub fn set_independent_rows(engine: &mut EngineInfo, are_independent: bool) {
     engine.declared.parameters.insert(INDEPENDENT_ROWS.to_owned(), are_independent.to_string());
 }
 
-/// Whether the model's rows are proven or stated to be independent. `None` from a node of 0.5.0 or earlier.
+/// Whether the model's rows are proven or stated to be independent.
 #[must_use]
 pub fn independent_rows(engine: &EngineInfo) -> Option<bool> {
     engine.declared.parameters.get(INDEPENDENT_ROWS)?.parse().ok()

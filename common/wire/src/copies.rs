@@ -102,7 +102,7 @@ pub struct SharedModels {
     /// The total memory for models, in bytes, including memory in use; 0 if not reported.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub memory_bytes: u64,
-    /// The hash of the member's desired states, which `models.desired` returns; absent on members of earlier releases.
+    /// The hash of the member's desired states, which `models.desired` returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub desired: Option<ContentHash>,
     /// The highest versions in the member's repository that do not serve, by model: a rollback can return to them.
@@ -215,8 +215,8 @@ pub struct ModelRemoval {
 pub struct ModelManifest {
     /// The files, sorted by path.
     pub files: Vec<ManifestFile>,
-    /// Whether the graph keeps the normalisation that an earlier release assumed. Only the response to
-    /// `models.manifest` says so, and that of an earlier release does not. It is not part of the hash.
+    /// Whether the graph is a legacy model, which keeps a scale that it does not state. Only the response to
+    /// `models.manifest` may say so. It is not part of the hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_legacy: Option<bool>,
 }
@@ -260,7 +260,7 @@ pub struct HeldPieces {
 }
 
 impl ModelManifest {
-    /// Whether the version has an ONNX or GGUF file. Members of earlier releases load no other.
+    /// Whether the version has an ONNX or GGUF file.
     #[must_use]
     pub fn has_graph(&self) -> bool {
         self.has_extension("onnx") || self.has_extension("gguf")
@@ -350,7 +350,7 @@ pub struct RemoveParams {
 pub struct RemoveResult {
     /// The removals, sorted by version. Versions whose content no member has hashed are omitted.
     pub removals: Vec<ModelRemoval>,
-    /// All versions that changed. Members of earlier releases leave it out.
+    /// All versions that changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<ModelVersion>,
 }

@@ -16,7 +16,6 @@ macro_rules! instantiate {
 
 /// Names each decoder, which makes rustc compile it. Nothing calls this.
 pub fn instantiate_decoders() {
-    black_box(decode_part::<crate::client_share::ClientParams<'static>> as fn(&[u8]) -> _);
     instantiate![
         ActivityResult,
         CancelParams,

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ContentHash, ModelName, ModelVersion, NodeId};
+use crate::{
+    ContentHash, ModelName, ModelVersion, NodeId, UsedModel,
+    versions::{ModelPlace, RolloutOutcome},
+};
 
 /// Orders the changes of one model: by counter, then by node id, never by a clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,7 +48,7 @@ pub struct DesiredVersion {
     /// Extends a removal or rollback to lower versions, down to this one, that have no later entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down_to: Option<ModelVersion>,
-    /// Milliseconds since 1970. Only for members of earlier releases, which order removals by time.
+    /// Milliseconds since 1970. It orders the entry against a stored [`ModelRemoval`](crate::ModelRemoval).
     pub at_ms: u64,
 }
 
@@ -135,6 +138,18 @@ pub struct DesiredResult {
     /// Whether another page follows.
     #[serde(default)]
     pub more: bool,
+    /// How the canaries of these models ended.
+    #[serde(default)]
+    pub outcomes: Vec<RolloutOutcome>,
+    /// The `place` settings of these models.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub places: Vec<ModelPlace>,
+    /// The withdrawn versions of these models that the member still serves, while it loads their replacements.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outgoing: Vec<UsedModel>,
+    /// Whether the member may have missed changes, because it has just started or stalled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_behind: bool,
 }
 
 /// The params of `models.rollback`.
@@ -145,6 +160,9 @@ pub struct RollbackParams {
     /// The version to roll back to; `None` selects the one before the highest serving version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<ModelVersion>,
+    /// The user on whose behalf a gateway calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
 }
 
 /// The result of `models.rollback`.

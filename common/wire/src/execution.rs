@@ -24,7 +24,7 @@ impl ExecutionInfo {
     pub fn of(engine: &EngineInfo) -> Option<Self> {
         let precision = match (engine.provider.as_str(), engine.precision.as_str()) {
             ("" | EngineInfo::PIPELINE, _) => return None,
-            // Earlier releases name no precision.
+            // The default of that provider.
             ("cpu", "") => "fp32",
             (_, precision) => precision,
         };

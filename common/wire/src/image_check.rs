@@ -9,7 +9,7 @@ use crate::{Fault, FaultCode};
 /// depth.
 pub const FULL_RANGE_CHUNK: [u8; 4] = *b"fuLL";
 
-/// The message prefix of a failed check. The fault is `INVALID_PARAMS`, which earlier releases neither retry nor route.
+/// The message prefix of a failed check. The fault is `INVALID_PARAMS`, so it is neither retried nor routed.
 const FAILURE: &str = "the image check failed: ";
 
 /// A value is near a limit if it is within this fraction of the limit.

@@ -5,8 +5,6 @@ use std::{cmp::Ordering, fmt, num::NonZeroU32, str::FromStr, time::Duration};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-use crate::{MemberRow, Standing};
-
 const DAY: u32 = 86_400;
 
 /// The units of a rate in seconds, each with its spellings. The first spelling is printed.
@@ -148,8 +146,8 @@ impl KeyLimit {
         Some(Self::new(NonZeroU32::new(rate?)?.into(), burst.and_then(NonZeroU32::new)))
     }
 
-    /// Returns the fields `rate` and `burst` of an `ApiKey`, which are all that a gateway of 0.6.0 reads. The rate is
-    /// rounded up, because that gateway would read 0 as no limit.
+    /// Returns the fields `rate` and `burst` of an `ApiKey`. They hold whole numbers, so the rate is rounded up,
+    /// and a [`KeyRevision`] has the exact one.
     #[must_use]
     pub fn to_whole(limit: Option<Self>) -> (Option<u32>, Option<u32>) {
         let burst = limit.and_then(|limit| limit.burst).map(NonZeroU32::get);
@@ -219,23 +217,6 @@ impl KeyRevision {
     pub fn next(id: [u8; 8], previous: Option<&Self>, limit: Option<KeyLimit>, now: u64) -> Self {
         let revision = previous.map_or(now, |previous| previous.revision.saturating_add(1).max(now));
         Self { id: ByteArray::new(id), revision, limit }
-    }
-
-    /// Checks that every CA host keeps revisions. One of 0.6.0 would publish a key's previous limit again.
-    ///
-    /// # Errors
-    /// A message that names such a host. It may be stopped, since it can return.
-    pub fn check_ca_hosts(members: &[MemberRow]) -> Result<(), String> {
-        let listed = members.iter().filter(|row| row.state != Standing::Revoked.as_str());
-        let mut states = listed.filter_map(|row| row.member.as_ref());
-        match states.find(|member| member.authority && member.runs_up_to([0, 6, 0])) {
-            Some(host) => Err(format!(
-                "the CA host {:?} runs {}, which would set the limit back: upgrade it first, or revoke it if it is \
-                 gone",
-                host.name, host.software
-            )),
-            None => Ok(()),
-        }
     }
 }
 

@@ -45,9 +45,6 @@ pub const NAMED_METHODS: [&str; 12] = [
 pub const API_KEY_PUSH: &str = "repository.push";
 
 /// Entry of a key's `methods` that keeps its requests and jobs from upstreams. It allows no method.
-///
-/// It is not a field of [`ApiKey`], because a CA host of an earlier release drops unknown fields when it signs the next
-/// trust list, and keeps `methods` as they are.
 pub const API_KEY_LOCAL_ONLY: &str = "local-only";
 
 /// An API key, as stored on every gateway.

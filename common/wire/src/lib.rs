@@ -13,9 +13,9 @@
 
 mod activity;
 mod address;
+mod aliases;
 mod calls;
 pub mod chunks;
-pub mod client_share;
 mod clock;
 mod copies;
 mod decoders;
@@ -39,7 +39,6 @@ mod part;
 mod payload;
 pub mod prediction;
 pub mod problem;
-mod renamed;
 mod request_client;
 mod rollout;
 mod sampling;

@@ -77,7 +77,6 @@ impl Visitor<'_> for Whole {
     }
 }
 
-// The params keep these options as fields of their own: that is their released form, on the wire and in Rust.
 impl GenerateParams {
     /// Returns the sampling options.
     #[must_use]

@@ -217,7 +217,7 @@ pub struct EngineInfo {
     /// The version's running or finished rollout; absent if it replaced the previous version immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutInfo>,
-    /// The model's pre- and postprocessing. Members of earlier releases list none: their `predict` task takes images.
+    /// The model's pre- and postprocessing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskInfo>,
     /// Why the model serves only raw tensors, and how to change that; empty if not applicable.

@@ -43,8 +43,6 @@ pub enum SettingsStep {
     List,
     /// Renews the lease of the push in progress, which keeps other pushes out.
     Renew,
-    /// Stores a finished revision, to be relayed and applied where it is missing.
-    Publish,
 }
 
 /// The result of `member.settings`.
@@ -87,7 +85,7 @@ pub struct RevisionHeader {
     /// The label selector, `line=4` or `line`; absent for all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Members of earlier releases that took this push directly. They cannot report that themselves.
+    /// Empty in a new revision. The signature of a stored one covers it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<NodeId>,
     /// The administrator's certificate chain, DER.

@@ -34,7 +34,7 @@ impl Task {
     /// little-endian `u32`s.
     pub const TOKENS: &str = "tokens";
     /// Parameter of [`Task::Embed`]: whether a long text is truncated if neither the parameter `truncate` nor the model's
-    /// settings say. True if absent. Earlier releases ignore it.
+    /// settings say. True if absent.
     pub const TRUNCATE_DEFAULT: &str = "truncate_default";
     /// Output of [`Task::Embed`].
     pub const EMBEDDING: &str = "embedding";

@@ -25,7 +25,7 @@ pub mod task_kind {
 }
 
 /// Parameters by which a prediction comes with scores that its document may omit. They never change the document.
-/// Released nodes, and models to which they do not apply, ignore them.
+/// Models to which they do not apply ignore them.
 pub mod score_report {
     /// Boolean request parameter: makes an image or text classifier report [`CONFIDENCE`].
     pub const WANTS_CONFIDENCE: &str = "report_confidence";

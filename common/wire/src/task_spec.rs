@@ -23,7 +23,7 @@ pub enum InputMedia {
 pub struct TaskSpec {
     /// The task's name: its section in `model.toml`, and [`TaskInfo::section`].
     pub section: &'static str,
-    /// The task on the wire. Released members reject unknown ones, so several share one.
+    /// The task on the wire. Several may share one.
     pub task: Task,
     /// The kind of input.
     pub media: InputMedia,
@@ -124,7 +124,7 @@ impl TaskSpec {
         let is_listed = |spec: &&Self| {
             model.engine.iter().flat_map(|engine| &engine.tasks).any(|info| info.section == spec.section)
         };
-        // Released nodes and shortened lists omit the section if it is the first one for its `Task`.
+        // A shortened list omits the section if it is the first one for its `Task`.
         specs.clone().find(is_listed).or_else(|| specs.next())
     }
 

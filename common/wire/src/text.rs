@@ -8,8 +8,7 @@ use crate::{Fault, FaultCode, ModelName, ModelVersion};
 /// The maximum length of a completion that can resume on another node, in tokens: the longest context of common models.
 pub const BEGUN_TOKENS_MAX: usize = 128 << 10;
 
-/// The [`TextModel::revision`] of this release. Revision 1 added the options of the prompt's document that docs/PROTOCOL.md
-/// lists with it; an older node ignores them.
+/// The [`TextModel::revision`] of the prompt's document.
 pub const TEXT_REVISION: u8 = 1;
 
 /// The maximum number of a resumed completion's tokens in the params, which are limited to 64 KiB. The tokens of a
@@ -173,6 +172,9 @@ pub struct GeneratedItem {
     /// The finish reason and token counts, in the last item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<GeneratedEnd>,
+    /// Whether a part was inspected during the generation, so that its speed is not representative, in the last item.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yielded_to_line: bool,
 }
 
 /// What a node left out of a prompt instead of rejecting it.
@@ -259,7 +261,7 @@ pub struct TextModel {
     /// Whether the model supports chat messages, rather than only text completion.
     #[serde(default)]
     pub chats: bool,
-    /// Whether `response_format` and `tool_choice` are enforced. Nodes of earlier releases ignore them.
+    /// Whether `response_format` and `tool_choice` are enforced.  Always `true`.
     #[serde(default)]
     pub keeps_schemas: bool,
     /// Whether the model generates tool calls in a format that the node can parse.
@@ -268,7 +270,7 @@ pub struct TextModel {
     /// Whether the model generates reasoning before its response, in a format that the node can separate.
     #[serde(default)]
     pub reasons: bool,
-    /// Which options of a prompt's document the node knows: [`TEXT_REVISION`], or 0 for older releases.
+    /// Which options of a prompt's document the node knows: [`TEXT_REVISION`].
     #[serde(default)]
     pub revision: u8,
 }

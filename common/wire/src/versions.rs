@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ContentHash, DesiredModel, DesiredVersion, ModelInfo, ModelName, ModelState, ModelVersion, RolloutInfo,
-    RolloutOrder, RolloutParams, RolloutState, TensorSpec, UsedModel, VersionState,
+    ContentHash, DesiredResult, DesiredVersion, ModelInfo, ModelName, ModelState, ModelVersion, RolloutInfo,
+    RolloutOrder, RolloutParams, RolloutState, TensorSpec, VersionState,
 };
 
 /// The `reason` of a canary that an operator aborted. Members of every release compare this text: see [`explain`].
@@ -118,29 +118,6 @@ impl RolloutOutcome {
     }
 }
 
-/// The whole result of `models.desired`, of which [`crate::DesiredResult`] is a view.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct DesiredPage {
-    /// The desired states, sorted by model name.
-    pub models: Vec<DesiredModel>,
-    /// Whether another page follows.
-    #[serde(default)]
-    pub more: bool,
-    /// How the canaries of these models ended. Absent up to 0.6.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcomes: Option<Vec<RolloutOutcome>>,
-    /// The `place` settings of these models.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub places: Vec<ModelPlace>,
-    /// The withdrawn versions of these models that the member still serves, while it loads their replacements.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub outgoing: Vec<UsedModel>,
-    /// Whether the member may have missed changes, because it has just started or stalled.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_behind: bool,
-}
-
 /// The `place` of a version that has served. It also binds the model's earlier versions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ModelPlace {
@@ -164,11 +141,11 @@ pub fn has_labels(labels: &BTreeMap<String, String>, place: &str) -> bool {
     })
 }
 
-impl DesiredPage {
+impl DesiredResult {
     /// Returns the decision by which a version has failed. The page is that of one model.
     #[must_use]
     pub fn failure(&self, entry: &DesiredVersion) -> Option<&RolloutInfo> {
-        let outcome = RolloutOutcome::find(self.outcomes.as_deref()?, entry.version, entry.manifest)?;
+        let outcome = RolloutOutcome::find(&self.outcomes, entry.version, entry.manifest)?;
         Some(&outcome.rollout).filter(|rollout| rollout.state == RolloutState::Back)
     }
 

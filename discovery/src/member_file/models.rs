@@ -1,6 +1,4 @@
 //! The models of remembered members, so that a restarted gateway knows them as unavailable rather than unknown.
-//!
-//! They have a file of their own, because earlier releases reject a member file with further fields.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -48,16 +48,11 @@ impl Form {
     }
 }
 
-/// Handles an inference request.
-pub async fn answer(ctx: RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
-    answer_with_id(ctx, target, &mut None).await
-}
-
-/// Like [`answer`], and stores the request's `id` field in `id`, even if the request fails.
+/// Handles an inference request. Stores the request's `id` field in `id`, even if the request fails.
 ///
 /// A small request is decoded and encoded without a nested `async fn`: each would copy the call or its response several
 /// times, and enlarge this future. For the same reason the rare branches are boxed.
-pub async fn answer_with_id(
+pub async fn answer(
     mut ctx: RequestContext<'_>,
     target: &Target<'_>,
     id: &mut Option<String>,
@@ -102,16 +97,9 @@ pub async fn answer_with_id(
 
 /// Handles a request of the generate extension, whose inputs and outputs are the fields of a JSON object. With
 /// `is_stream`, the response is sent as server-sent events.
+///
+/// Stores the request's `id` field in `id`, even if the request fails.
 pub fn generate<'a>(
-    ctx: &'a mut RequestContext<'_>,
-    target: &'a Target<'_>,
-    is_stream: bool,
-) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
-    Box::pin(async move { generate_with_id(ctx, target, is_stream, &mut None).await })
-}
-
-/// Like [`generate`], and stores the request's `id` field in `id`, even if the request fails.
-pub fn generate_with_id<'a>(
     ctx: &'a mut RequestContext<'_>,
     target: &'a Target<'_>,
     is_stream: bool,

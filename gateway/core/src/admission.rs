@@ -2,7 +2,6 @@
 
 pub mod auth;
 pub mod capacity;
-mod compat;
 pub mod egress;
 pub mod limit;
 pub(crate) mod rejections;

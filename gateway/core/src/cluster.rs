@@ -62,22 +62,12 @@ pub trait InferenceBackend {
     /// Runs one inference, on as many nodes as it takes within the call's deadline.
     ///
     /// Dropping the future cancels the call, so a client that disconnects frees its node.
-    fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>>;
-
-    /// As [`Self::infer`], for a caller that needs the call again if it fails.
-    fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        self.infer(call.clone())
-    }
-
-    /// As [`Self::infer_borrowed`], for the caller of `transit`, which receives the call's times on the network.
-    fn infer_tracked<'a>(
+    /// `transit` names the caller, and receives the call's times on the network.
+    fn infer<'a>(
         &'a self,
         call: &'a InferCall,
         transit: &'a Transit,
-    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        let _ = transit;
-        self.infer_borrowed(call)
-    }
+    ) -> BoxFuture<'a, Result<InferReply, CallError>>;
 
     /// Picks the node for a call whose payload is still arriving. With `None`, nothing is sent ahead.
     fn head_start(&self, predicted: InferCall, transit: &Transit) -> Option<HeadStart> {
@@ -85,13 +75,8 @@ pub trait InferenceBackend {
         None
     }
 
-    /// Starts a generation, on as many nodes as it takes, but not on the `excluded`. Dropping the stream cancels it.
-    fn generate(
-        &self,
-        call: TextCall,
-        excluded: Vec<NodeId>,
-    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
-        let _ = excluded;
+    /// Starts a generation, on as many nodes as it takes. Dropping the stream cancels it.
+    fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         let reason = "this gateway cannot generate text".to_owned();
         Box::pin(async { Err(CallError::NoNode { model: call.params.model, reason }) })
     }
@@ -255,35 +240,10 @@ pub trait Telemetry {
         Box::pin(async { Vec::new() })
     }
 
-    /// Like [`Self::gateway_loads`], with each gateway's traffic by model.
-    fn gateway_reports(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayReport)>> {
-        let loads = self.gateway_loads(deadline);
-        Box::pin(async move {
-            loads.await.into_iter().map(|(node, load)| (node, GatewayReport::new(load, Vec::new()))).collect()
-        })
-    }
-
     /// The recent model activity at the other gateways that respond by the deadline.
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         let _ = deadline;
         Box::pin(async { ActivityResult::default() })
-    }
-}
-
-/// The result of `gateway.load`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct GatewayReport {
-    #[serde(flatten)]
-    pub base: GatewayLoad,
-    /// The models with a rejection or a response in the last hour.
-    #[serde(default)]
-    pub traffic: Vec<ModelTraffic>,
-}
-
-impl GatewayReport {
-    pub const fn new(base: GatewayLoad, traffic: Vec<ModelTraffic>) -> Self {
-        Self { base, traffic }
     }
 }
 
@@ -310,8 +270,8 @@ pub struct ModelTraffic {
     pub p99_us: Vec<u64>,
 }
 
-/// A gateway's requests, for all models together. An earlier release reports no rejections.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+/// The result of `gateway.load`: a gateway's requests.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GatewayLoad {
     /// The inferences that the gateway has sent to nodes since its start.
@@ -319,17 +279,15 @@ pub struct GatewayLoad {
     /// The gateway's requests in progress.
     pub in_flight: i64,
     /// The requests that a rate limit has rejected since the start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limited: Option<u64>,
+    pub limited: u64,
     /// All other rejected requests since the start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rejected: Option<u64>,
+    pub rejected: u64,
     /// `limited` in the last minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limited_now: Option<u64>,
+    pub limited_now: u64,
     /// `rejected` in the last minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rejected_now: Option<u64>,
+    pub rejected_now: u64,
+    /// The models with a rejection or a response in the last hour.
+    pub traffic: Vec<ModelTraffic>,
 }
 
 /// Carries out an operator's commands.

@@ -110,6 +110,8 @@ pub struct GatewayConfig {
     pub model_control: ModelControl,
     /// How many recent images are kept with their verdicts, for callers whose keys allow `requests.get`; 0 keeps none.
     pub recent: u32,
+    /// Where a line for each request is written.
+    pub access_log: crate::telemetry::access_log::AccessLogMode,
     /// The URL of a trace collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`.
     pub traces: Option<String>,
     /// File with further headers for the collector, such as its API key: one `Name: value` on each line.
@@ -229,6 +231,7 @@ impl Default for GatewayConfig {
             keyless_networks: Vec::new(),
             model_control: ModelControl::Keys,
             recent: 0,
+            access_log: Default::default(),
             traces: None,
             traces_headers_file: None,
             traces_ca: None,

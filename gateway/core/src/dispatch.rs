@@ -1,8 +1,6 @@
 //! Sends one call to the cluster's nodes: traces it, bounds its time, and turns its failure into a client's fault.
 
 pub(crate) mod conversation;
-pub(crate) mod document;
-pub(crate) mod outdated;
 
 use std::{
     future::poll_fn,
@@ -28,8 +26,6 @@ use crate::{
     telemetry::trace::Tracer,
     transport::body::{MemoryBudget, Reservation},
 };
-use document::Document;
-use outdated::outdated_nodes;
 
 /// The gateway's components that a call to the nodes needs.
 pub struct Dispatcher {
@@ -137,7 +133,7 @@ pub(crate) async fn infer_watched(
     let call = traced.as_deref().unwrap_or(call);
     // The pool enforces the deadline. This only ensures that a bug there cannot block a client for ever.
     let (mut alarm, latest) = (Alarm::default(), call.deadline + GRACE);
-    let mut reply = cluster.infer_tracked(call, transit);
+    let mut reply = cluster.infer(call, transit);
     let late = |()| Err(CallError::Late { attempts: 0, executed: Executed::Maybe });
     let reply = poll_fn(|cx| match reply.as_mut().poll(cx) {
         Poll::Pending => {
@@ -225,15 +221,9 @@ pub(crate) async fn start_on_cluster(
     mut call: TextCall,
 ) -> Result<TextStream, InferenceError> {
     let Dispatcher { cluster, tracer, .. } = dispatcher;
-    let option = serde_json::from_slice::<Document<'_>>(&call.prompt)
-        .ok()
-        .and_then(|document| document.newer_option());
-    let outdated =
-        option.map(|option| outdated_nodes(&cluster.members().members, &call.params.model, option));
-    let outdated = outdated.transpose()?.unwrap_or_default();
     let span = tracer.trace_call(call.params.model.as_str(), &mut call.context);
     let (model, begun) = (call.params.model.clone(), Instant::now());
-    match cluster.generate(call, outdated).await {
+    match cluster.generate(call).await {
         Ok(stream) => {
             dispatcher.timeouts.responded(&model);
             if let Some(span) = span {

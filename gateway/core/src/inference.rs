@@ -271,9 +271,13 @@ impl<'a> Inference<'a> {
 
     /// Combines a request with its envelope.
     fn cluster_call(&mut self, request: TensorRequest) -> InferCall {
-        let TensorRequest { params, payload, timeout, priority, session, affinity } = request;
+        let TensorRequest { mut params, payload, timeout, priority, session, affinity } = request;
         let mut context = self.context(affinity);
-        if self.envelope.is_line || self.shared().capacity.is_line(self.live(params.model.as_str())) {
+        // Both replace what a client may have sent.
+        params.line =
+            self.envelope.is_line || self.shared().capacity.is_line(self.live(params.model.as_str()));
+        params.client = if params.line { 0 } else { self.transit.client() };
+        if params.line {
             context.affinity = Some(CallContext::LINE.to_owned());
         }
         if priority != 0 {

@@ -22,7 +22,6 @@
 pub mod admission;
 mod chunks;
 pub mod cluster;
-mod compat;
 pub mod config;
 pub mod dispatch;
 pub mod endpoints;

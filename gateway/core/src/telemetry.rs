@@ -1,7 +1,6 @@
 //! Metrics, traces, recent requests and observers of predictions.
 
 pub mod access_log;
-mod compat;
 pub mod metrics;
 pub mod observe;
 pub mod recent;

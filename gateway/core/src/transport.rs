@@ -2,7 +2,6 @@
 
 pub mod base_url;
 pub mod body;
-mod compat;
 pub mod compression;
 pub mod explain;
 pub mod headers;

@@ -127,13 +127,7 @@ pub fn answer<'a>(
         if explain {
             let flight = state.as_ref().ok().and_then(|state| state.flight());
             let upload = state.as_ref().map(|state| state.call_memory.upload().duration).unwrap_or_default();
-            explain::write_with_upload(
-                headers,
-                id.to_str().unwrap_or_default(),
-                flight,
-                upload,
-                arrived.elapsed(),
-            );
+            explain::write(headers, id.to_str().unwrap_or_default(), flight, upload, arrived.elapsed());
         }
         headers.insert(headers::REQUEST_ID, id);
         let call_memory = state.ok().map(|state| Arc::clone(&state.call_memory));

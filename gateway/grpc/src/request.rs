@@ -106,8 +106,14 @@ pub(super) fn read(request: ModelInferRequest, memory: &Access) -> Result<Decode
     let Tensors { headers, payload, copied, sliced } =
         tensors(request.inputs, request.raw_input_contents, memory)?;
     let RequestedOutputs { outputs, classification, memory } = outputs(request.outputs, memory)?;
-    let params =
-        InferParams { model, version, inputs: headers, outputs, parameters, task: None, classification };
+    let params = InferParams {
+        version,
+        inputs: headers,
+        outputs,
+        parameters,
+        classification,
+        ..InferParams::new(model)
+    };
     Ok(DecodedRequest { id, params, payload, settings, copied, sliced, memory })
 }
 

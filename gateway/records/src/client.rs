@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lineside_certs::roles;
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
-use lineside_records::{Correction, InspectionRecord, RecordId, Search};
+use lineside_records::{Correction, Record, RecordId, Search};
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::{Instant, timeout_at};
 
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The records behind one member.
 ///
 /// Each call fails if the member does not respond, or rejects it. A record or an image that does not exist is
-/// `METHOD_NOT_FOUND`, as is any call to a member of an earlier release.
+/// `METHOD_NOT_FOUND`.
 #[derive(Clone)]
 pub struct RecordsClient {
     mesh: Mesh,
@@ -40,12 +40,12 @@ impl RecordsClient {
     }
 
     /// Returns a page of records.
-    pub async fn page(&self, search: Search) -> Result<SearchResult, Fault> {
+    pub async fn search(&self, search: Search) -> Result<SearchResult, Fault> {
         decode(self.call_in_time(Request::Search(Box::new(search))).await?).await
     }
 
     /// Returns one record.
-    pub async fn record(&self, id: &RecordId) -> Result<InspectionRecord, Fault> {
+    pub async fn get(&self, id: &RecordId) -> Result<Record, Fault> {
         decode(self.call_in_time(Request::Get(id.clone())).await?).await
     }
 
@@ -55,11 +55,7 @@ impl RecordsClient {
     }
 
     /// Sets a record's correction, or withdraws it.
-    pub async fn set_correction(
-        &self,
-        id: &RecordId,
-        correction: Option<Correction>,
-    ) -> Result<InspectionRecord, Fault> {
+    pub async fn correct(&self, id: &RecordId, correction: Option<Correction>) -> Result<Record, Fault> {
         decode(self.call_in_time(Request::Correct(id.clone(), correction)).await?).await
     }
 

@@ -10,7 +10,6 @@
 
 mod backend;
 mod client;
-mod compat;
 mod download;
 mod params;
 mod routes;
@@ -18,8 +17,6 @@ mod service;
 
 pub use backend::{Counted, RecordBackend, Request, SearchResult, unknown_record};
 pub use client::RecordsClient;
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::Found;
 pub use lineside_records::Record;
 pub use params::{Call, CorrectParams, GetParams, SearchParams, SeriesParams};
 pub use routes::{answer, rejection};

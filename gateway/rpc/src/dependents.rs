@@ -77,7 +77,6 @@ impl Dependents {
                 let pipeline =
                     found.pipelines.iter().map(|(name, _)| name).find(|name| name.as_str() == used);
                 let name = format!("{recipe}the station {}", text("name"));
-                // An earlier release lists only the station's region.
                 let details =
                     station.get("recipe_details").and_then(|all| all.get(number)).and_then(Value::as_object);
                 let usage = Use::deserialize(details.unwrap_or(station)).unwrap_or_default();

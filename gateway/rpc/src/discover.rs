@@ -2,7 +2,6 @@
 
 mod commissioning;
 mod manage;
-mod released;
 mod schemas;
 mod stations;
 

@@ -17,7 +17,7 @@ use futures_util::future::LocalBoxFuture;
 use lineside_diagnosis::{ClusterDiagnostic, redundancy::MachineLosses};
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission},
-    cluster::{GatewayLoad, GatewayReport, ModelTraffic},
+    cluster::{GatewayLoad, ModelTraffic},
     gateway::{Gateway, shared::Shared},
     routing::report::UpstreamReport,
 };
@@ -95,7 +95,7 @@ pub(crate) struct Snapshot {
 #[derive(Clone, Default, Serialize)]
 struct ClusterActivity {
     #[serde(flatten)]
-    base: ActivityResult,
+    inferences: ActivityResult,
     traffic: Vec<ModelTraffic>,
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn own_activity(services: &Services) -> ActivityResult {
 }
 
 /// Returns this gateway's load, and its traffic in the last hour.
-pub(crate) fn own_report(services: &Services) -> GatewayReport {
+pub(crate) fn own_report(services: &Services) -> GatewayLoad {
     let traffic = services.feed.traffic.lock().unwrap_or_else(PoisonError::into_inner);
     traffic.report(Reading::of(&services.shared.metrics))
 }
@@ -194,7 +194,7 @@ fn all_activity(services: &Services) -> ClusterActivity {
     all.models.sort_by(|a, b| a.name.cmp(&b.name));
     let others = services.feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner).clone();
     ClusterActivity {
-        base: all,
+        inferences: all,
         traffic: traffic::merge(own_report(services).traffic.into_iter().chain(others)),
     }
 }
@@ -279,10 +279,10 @@ async fn poll_members(shard: &Shard) {
         };
         let gateways = async {
             // Read in the same round as the other gateways, so that their shares are comparable.
-            let own = (shard.cluster.status().answered_by, own_report(&shard.services).base);
-            let others = shard.cluster.gateway_reports(polled_at + POLL_TIMEOUT).await;
+            let own = (shard.cluster.status().answered_by, own_report(&shard.services));
+            let others = shard.cluster.gateway_loads(polled_at + POLL_TIMEOUT).await;
             *feed.gateways.lock().unwrap_or_else(PoisonError::into_inner) =
-                others.iter().map(|(node, report)| (*node, report.base)).chain([own]).collect();
+                others.iter().map(|(node, report)| (*node, report.clone())).chain([own]).collect();
             *feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner) =
                 traffic::merge(others.into_iter().flat_map(|(_, report)| report.traffic));
         };
@@ -364,8 +364,8 @@ impl Snapshot {
             let models: Vec<_> = self.models.iter().filter(|model| sees(model)).collect();
             let mut activity = self.activity.clone();
             activity.traffic.retain(|model| caller.sees_model(&model.name));
-            activity.base.models.retain(|model| caller.sees_model(model.name.as_str()));
-            activity.base.parts.retain(|row| caller.sees_model(row.model.as_str()));
+            activity.inferences.models.retain(|model| caller.sees_model(model.name.as_str()));
+            activity.inferences.parts.retain(|row| caller.sees_model(row.model.as_str()));
             (
                 Section::new(&models).if_changed(&mut sent.models),
                 Section::new(&activity).if_changed(&mut sent.activity),
@@ -408,7 +408,7 @@ impl Snapshot {
                 .then(|| self.redundancy.if_changed(&mut sent.redundancy))
                 .flatten(),
             requests: changed(self.requests, &mut sent.requests),
-            jobs: changed(self.activity.base.jobs, &mut sent.jobs),
+            jobs: changed(self.activity.inferences.jobs, &mut sent.jobs),
         }
     }
 }

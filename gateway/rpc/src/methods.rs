@@ -2,7 +2,6 @@
 //!
 //! [`table`] lists the methods, and this module implements them for all transports. [`json`] maps them to JSON-RPC.
 
-mod compat;
 pub mod generation;
 pub(crate) mod handlers;
 pub mod json;
@@ -47,8 +46,6 @@ use crate::{
 };
 use table::Method;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::{may, read};
 pub use json::answer;
 
 /// The params of a call, in its transport's encoding.

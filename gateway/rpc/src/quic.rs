@@ -10,7 +10,7 @@ use lineside_gateway_core::{
         egress::mark,
         limit::Cost,
     },
-    cluster::{Cluster, GatewayReport},
+    cluster::{Cluster, GatewayLoad},
     dispatch::{InferenceError, Inferred},
     endpoints,
     errors::invalid,
@@ -85,7 +85,7 @@ impl GatewayRpc {
 
     /// Returns the result of `gateway.load`.
     #[must_use]
-    pub fn report(&self) -> GatewayReport {
+    pub fn report(&self) -> GatewayLoad {
         feed::own_report(&self.shard.services)
     }
 

@@ -41,7 +41,7 @@ impl TestCa {
     }
 
     pub(crate) fn key(&self, order: &ApiKeyOrder) -> String {
-        self.authority.create_key(order, wall_clock()).unwrap().to_string()
+        self.authority.create_key("anna", order, wall_clock()).unwrap().to_string()
     }
 
     pub(crate) fn revoke(&self, key: &str) {
@@ -115,7 +115,7 @@ async fn a_key_that_is_not_valid_is_refused_in_the_same_words_whatever_is_wrong(
     let good = ca.key(&TestCa::order("press-7"));
     let long_ago = wall_clock() - Duration::from_secs(7_200);
     let short = ApiKeyOrder { lifetime: Some(Duration::from_secs(3_600)), ..TestCa::order("old") };
-    let expired = ca.authority.create_key(&short, long_ago).unwrap().to_string();
+    let expired = ca.authority.create_key("anna", &short, long_ago).unwrap().to_string();
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let unknown = format!("{}{}", &good[..4], "0".repeat(16)) + &good[20..];
@@ -202,7 +202,7 @@ async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
 async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
     let gate = Gate::paused(config());
     let ca = TestCa::new();
-    let limited = ApiKeyOrder { rate: Some(1), burst: Some(20), ..TestCa::order("greedy") };
+    let limited = ApiKeyOrder { rate: "1".parse().ok(), burst: Some(20), ..TestCa::order("greedy") };
     let greedy = ca.key(&limited);
     let modest = ca.key(&TestCa::order("modest"));
     ca.publish_keys(&gate);

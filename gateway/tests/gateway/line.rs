@@ -322,11 +322,16 @@ impl ModelUpload for Upload {
 }
 
 impl InferenceBackend for Line {
-    fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
+    fn infer<'a>(
+        &'a self,
+        call: &'a InferCall,
+        _: &'a lineside_balancer::Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        let call = call.clone();
         Box::pin(self.answer(call))
     }
 
-    fn generate(&self, call: TextCall, _: Vec<NodeId>) -> BoxFuture<'_, Result<TextStream, CallError>> {
+    fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         self.generation.lock().unwrap().clone_from(&call.context);
         Box::pin(async move { crate::language::written(&call) })
     }

@@ -10,9 +10,7 @@ use lineside_gateway::{
     records::SearchResult,
 };
 use lineside_gateway_records::{RecordBackend, Request};
-use lineside_wire::{
-    DesiredModel, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock,
-};
+use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock};
 use prometheus_client::registry::Registry;
 use serde_json::json;
 use tokio::time::Instant;
@@ -81,13 +79,17 @@ impl Management for FakeBackend {
         Box::pin(async { Ok(()) })
     }
 
-    fn desired(&self, model: ModelName, _deadline: Instant) -> BackendFuture<'_, Option<DesiredModel>> {
+    fn desired(
+        &self,
+        model: ModelName,
+        _deadline: Instant,
+    ) -> BackendFuture<'_, lineside_wire::DesiredResult> {
         let entry = json!({
             "version": "1", "revision": {"counter": 1, "node": PRESS}, "state": "active", "source": PRESS,
             "action": "push", "at_ms": 1,
         });
         let record = json!({"name": model, "versions": [entry], "history": [entry]});
-        Box::pin(async { Ok(serde_json::from_value(record).unwrap()) })
+        Box::pin(async move { Ok(serde_json::from_value(json!({"models": [record]})).unwrap()) })
     }
 
     fn rollback(

@@ -9,7 +9,7 @@ use lineside_mesh::{
     testing::{TestPresence, set_patient},
 };
 use lineside_testing::PATIENCE;
-use lineside_wire::{InferParams, Parameters, Role, Tensor, join_tensors, method, wall_clock};
+use lineside_wire::{InferParams, Role, Tensor, join_tensors, method, wall_clock};
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -79,14 +79,6 @@ impl TestCluster {
 /// A call of a model with these inputs.
 pub(crate) fn infer(model: &str, tensors: &[Tensor]) -> Outbound<InferParams> {
     let (inputs, payload) = join_tensors(tensors);
-    let params = InferParams {
-        model: model.parse().unwrap(),
-        version: None,
-        inputs,
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task: None,
-        classification: Default::default(),
-    };
+    let params = InferParams { inputs, ..InferParams::new(model.parse().unwrap()) };
     Outbound { payload, ..Outbound::new(method::INFER, params) }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use lineside_gateway::{GatewayConfig, GatewayRpc, Services, Shared};
 use lineside_mesh::Outbound;
 use lineside_testing::eventually;
-use lineside_wire::{CallContext, Parameters, Role, line::LineParams};
+use lineside_wire::{CallContext, Parameters, Role};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -66,7 +66,15 @@ async fn a_mark_that_comes_over_quic_is_dropped() {
         let cluster = TestCluster::with(config(), role);
         let Outbound { method, mut context, params, payload } = infer("echo", &[]);
         context.affinity = Some(CallContext::LINE.to_owned());
-        cluster.call(Outbound { method, context, params: LineParams::new(&params), payload }).await.unwrap();
+        cluster
+            .call(Outbound {
+                method,
+                context,
+                params: lineside_wire::InferParams { line: true, ..params },
+                payload,
+            })
+            .await
+            .unwrap();
         assert!(!was_marked(&cluster.line), "{role}");
     }
 }

@@ -14,7 +14,7 @@ use lineside_gateway::{
 };
 use lineside_wire::{
     ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelParams,
-    ModelState, NodeId, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
+    ModelState, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
 };
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -52,16 +52,16 @@ const NAMES_OTHER_MODELS: &[&str] = &["GET /metrics"];
 struct NamingCluster(Line);
 
 impl InferenceBackend for NamingCluster {
-    fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
-        self.0.infer(call)
+    fn infer<'a>(
+        &'a self,
+        call: &'a InferCall,
+        transit: &'a lineside_balancer::Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        self.0.infer(call, transit)
     }
 
-    fn generate(
-        &self,
-        call: TextCall,
-        excluded: Vec<NodeId>,
-    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
-        self.0.generate(call, excluded)
+    fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
+        self.0.generate(call)
     }
 
     fn tokenize(

@@ -464,7 +464,7 @@ async fn a_socket_may_no_more_than_its_key_may_now() {
         rate: None,
         burst: None,
     };
-    let key = authority.create_key(&order, now).unwrap();
+    let key = authority.create_key("anna", &order, now).unwrap();
     let gate = Gate::open();
     let publish_keys =
         || gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());

@@ -259,38 +259,3 @@ async fn the_live_image_needs_the_right_to_the_stations_records() {
     }
     assert_eq!(gate.caller().await.get("/v1/stations/press/image").await.status, 403);
 }
-
-/// Implements only the methods that 0.4.0 had.
-struct WithoutStandby;
-
-impl StationBackend for WithoutStandby {
-    fn list(&self, deadline: Instant) -> BoxFuture<'_, StationList> {
-        Press.list(deadline)
-    }
-
-    fn trigger<'a>(
-        &'a self,
-        params: TriggerParams,
-        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<Value, Fault>> {
-        Press.trigger(params, in_scope)
-    }
-
-    fn image<'a>(
-        &'a self,
-        params: ImageParams,
-        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>> {
-        Press.image(params, in_scope)
-    }
-
-    fn register_metrics(&self, _registry: &mut Registry) {}
-}
-
-#[tokio::test]
-async fn a_backend_of_0_4_0_rejects_a_switch_and_has_no_virtual_ip_check() {
-    let params = serde_json::from_value(json!({"station": "press"})).unwrap();
-    let fault = WithoutStandby.switch(params, &|_: &str| true).await.unwrap_err();
-    assert_eq!(fault.code, FaultCode::MethodNotFound);
-    assert_eq!(WithoutStandby.virtual_ip_check(), None);
-}

@@ -20,7 +20,7 @@ const CONTEXT_PHRASES: [&str; 8] = [
     NODE_PHRASES[1].1,
 ];
 
-/// How a node's messages begin, and what they contain. Released nodes have no code for these faults.
+/// How a node's messages begin, and what they contain. These faults have no code of their own.
 const NODE_PHRASES: [(&str, &str); 4] = [
     ("the prompt has ", "the model's context ends at "),
     ("max_tokens is ", "the model's context of "),

@@ -12,7 +12,7 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// The description of a model's task. Released nodes and shortened lists have none.
+/// The description of a model's task. A shortened list has none.
 pub(crate) fn task_info(model: &ModelInfo, task: Task) -> Option<&TaskInfo> {
     let is_task = |info: &&TaskInfo| (info.section == TaskInfo::EMBED) == (task == Task::Embed);
     model.engine.as_ref()?.tasks.iter().find(is_task)
@@ -172,8 +172,8 @@ pub(crate) mod testing {
         testing::model("inspect", ModelState::Ready)
     }
 
-    /// As a released node describes a model with images.
-    pub(crate) fn released() -> ModelInfo {
+    /// As a shortened list describes a model with images.
+    pub(crate) fn shortened() -> ModelInfo {
         let engine = EngineInfo { sha256: "ab".repeat(32), ..EngineInfo::default() };
         ModelInfo { tasks: vec![Task::Predict], engine: Some(Box::new(engine)), ..plain() }
     }

@@ -1,7 +1,7 @@
 //! Whether a prediction is unsure, and whether two predictions disagree. Pure.
 //!
-//! A prediction lists only what passes its thresholds, so the node is asked for a score report. Upstreams and released
-//! nodes send none: their predictions are judged by what they list.
+//! A prediction lists only what passes its thresholds, so the node is asked for a score report. Upstreams send none:
+//! their predictions are judged by what they list.
 
 mod decision;
 #[cfg(test)]
@@ -83,16 +83,8 @@ pub fn mismatch(rule: &UnsureConfig, model: &ModelInfo) -> Option<String> {
              unsure_below, unsure_band and audit_share"
                 .to_owned()
         })
-    } else if let Some(info) = task_info(model, Task::Predict) {
-        task_mismatch(rule, info).filter(|_| has_threshold)
     } else {
-        // A shortened list has no hash, or keeps the tasks.
-        let is_released = model.tasks.contains(&Task::Predict)
-            && model.engine.as_ref().is_some_and(|engine| !engine.sha256.is_empty());
-        (is_released && rule.band.is_some()).then(|| {
-            "runs on a node of an earlier release, so unsure_band sees no box below its threshold: upgrade the node"
-                .to_owned()
-        })
+        task_mismatch(rule, task_info(model, Task::Predict)?).filter(|_| has_threshold)
     };
     reason.map(|reason| format!("{} {reason}", model.name))
 }

@@ -1,5 +1,5 @@
 -- Times are milliseconds since 1970. `number` is the second half of a job's id, as a signed number.
--- table/file.rs adds two columns and an index that earlier releases ignore.
+-- table/migrate.rs adds two columns and an index.
 CREATE TABLE jobs (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     number INTEGER NOT NULL UNIQUE,

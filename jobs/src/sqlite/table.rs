@@ -6,6 +6,7 @@ mod due;
 mod fair_queue;
 mod file;
 mod lists;
+mod migrate;
 mod notices;
 mod payloads;
 mod queue;

@@ -56,20 +56,14 @@ pub struct Order {
     pub is_full: bool,
     /// How many backups stay.
     pub keep: NonZeroU32,
-    /// The time, in seconds since 1970.
-    pub now: u64,
-}
-
-/// What [`create_with`] takes beyond an [`Order`].
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
-    /// What [`Order::keep`] means.
+    /// What `keep` means.
     pub retention: Retention,
     /// Paths of the data directory that the caller has found damaged, each with the reason.
     pub damaged: Vec<(PathBuf, String)>,
     /// Where the member listens, so that a restore can tell whether it still runs.
     pub addresses: Vec<SocketAddr>,
+    /// The time, in seconds since 1970.
+    pub now: u64,
 }
 
 /// How an order's number of backups relates to the one that the destination stores.
@@ -106,12 +100,7 @@ pub struct Created {
 ///
 /// # Errors
 /// No backup was added. The earlier ones are as they were, but for those that the error names as deleted.
-pub fn create_with(
-    order: &Order,
-    options: &Options,
-    passphrase: &str,
-    progress: Progress,
-) -> Result<Created> {
+pub fn create(order: &Order, passphrase: &str, progress: Progress) -> Result<Created> {
     let directory = &order.directory;
     let existing = directory.ancestors().find_map(|above| above.canonicalize().ok());
     let data_dir = order.data_dir.canonicalize().at(&order.data_dir)?;
@@ -134,14 +123,14 @@ pub fn create_with(
         }
         opened => opened?,
     };
-    add(&destination, order, options)
+    add(&destination, order)
 }
 
 /// Makes a backup at an opened destination.
-pub(crate) fn add(destination: &Destination, order: &Order, options: &Options) -> Result<Created> {
+pub(crate) fn add(destination: &Destination, order: &Order) -> Result<Created> {
     let _lock = destination.lock()?;
-    let full = match attempt(destination, order, options) {
-        Err(error) if options.retention == Retention::Set && error.is_full(&order.directory) => error,
+    let full = match attempt(destination, order) {
+        Err(error) if order.retention == Retention::Set && error.is_full(&order.directory) => error,
         made => return made,
     };
     // The new backup counts as one of those that stay. The empty path stands for all files.
@@ -151,7 +140,7 @@ pub(crate) fn add(destination: &Destination, order: &Order, options: &Options) -
     if deleted.is_empty() {
         return pruned.and(Err(full));
     }
-    match pruned.and_then(|_| attempt(destination, order, options)) {
+    match pruned.and_then(|_| attempt(destination, order)) {
         Ok(created) => Ok(Created { deleted: [deleted, created.deleted].concat(), ..created }),
         Err(error) => {
             let (path, kind, why) = match error {
@@ -202,7 +191,7 @@ fn join(numbers: &[u64]) -> String {
 }
 
 /// Makes a backup at a locked destination, and then applies the retention.
-fn attempt(destination: &Destination, order: &Order, options: &Options) -> Result<Created> {
+fn attempt(destination: &Destination, order: &Order) -> Result<Created> {
     let manifests = destination.manifests()?;
     // The manifests may be elsewhere, and all packs would be deleted as unused.
     if manifests.is_empty() && order.expects_backups {
@@ -221,7 +210,7 @@ fn attempt(destination: &Destination, order: &Order, options: &Options) -> Resul
     clean()?;
     previous.iter().try_for_each(|manifest| destination.check_copies(manifest))?;
     destination.repair_copies()?;
-    let run = Run { destination, order, options, number, previous: previous.as_ref() };
+    let run = Run { destination, order, number, previous: previous.as_ref() };
     let written = match run.write() {
         // What was written does not read back. A second failure is the destination's.
         Err(BackupError::Damaged(_)) => clean().and_then(|()| run.write()),
@@ -251,7 +240,6 @@ fn attempt(destination: &Destination, order: &Order, options: &Options) -> Resul
 struct Run<'a> {
     destination: &'a Destination,
     order: &'a Order,
-    options: &'a Options,
     number: u64,
     previous: Option<&'a Manifest>,
 }
@@ -259,14 +247,14 @@ struct Run<'a> {
 impl Run<'_> {
     /// Returns the backup, and whether it has a good copy of everything, so that older ones may go.
     fn write(&self) -> Result<(Created, bool)> {
-        let Self { destination, order, options, .. } = *self;
+        let Self { destination, order, .. } = *self;
         let scratch = Scratch::new(scratch_path(order, self.previous))?;
         let (index, base) = self.load_index(&scratch)?;
         let mut packs = PackWriter::new(destination, base)?;
         let (member, place) =
             ((&*order.data_dir, &order.sources), fs::metadata(&order.directory).at(&order.directory)?);
         let capture = Capture::new(member, &place, &index, &mut packs, &destination.progress);
-        let Findings { notes, damaged } = capture.run(&options.damaged)?;
+        let Findings { notes, damaged } = capture.run(&order.damaged)?;
         packs.finish()?;
 
         let mut manifest = self.empty_manifest();
@@ -344,15 +332,15 @@ impl Run<'_> {
     }
 
     fn empty_manifest(&self) -> Manifest {
-        let Self { order, options, number, previous, .. } = *self;
+        let Self { order, number, previous, .. } = *self;
         let stored = previous.and_then(|manifest| manifest.keep);
-        let keep = match options.retention {
+        let keep = match order.retention {
             Retention::Set => Some(order.keep),
             Retention::SetIfMissing => stored.or(Some(order.keep)),
             Retention::Stored => stored,
         };
         // A member that is stopped is expected where it was.
-        let known = previous.filter(|_| options.addresses.is_empty()).map(|manifest| &manifest.addresses);
+        let known = previous.filter(|_| order.addresses.is_empty()).map(|manifest| &manifest.addresses);
         let summary = Summary {
             number,
             time: order.now,
@@ -376,7 +364,7 @@ impl Run<'_> {
             mirrored,
             vital,
             keep,
-            addresses: known.unwrap_or(&options.addresses).clone(),
+            addresses: known.unwrap_or(&order.addresses).clone(),
             gaps: None,
         }
     }

@@ -106,7 +106,7 @@ pub(crate) struct Manifest {
     pub(crate) index: Vec<Chunk>,
     /// The bytes that it uses of each pack.
     pub(crate) packs: BTreeMap<u64, u64>,
-    /// The packs that have a second copy. This and all below is empty in a backup of 0.5.0.
+    /// The packs that have a second copy.
     #[serde(default)]
     pub(crate) mirrored: BTreeSet<u64>,
     /// The index's vital entries, so that they do not depend on it.
@@ -118,7 +118,7 @@ pub(crate) struct Manifest {
     /// Where the member listened.
     #[serde(default)]
     pub(crate) addresses: Vec<SocketAddr>,
-    /// `None` up to 0.6.0: use [`Destination::gaps`].
+    /// It may be missing: use [`Destination::gaps`].
     #[serde(default)]
     pub(crate) gaps: Option<Vec<Gap>>,
 }

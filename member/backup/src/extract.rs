@@ -110,7 +110,7 @@ impl<'a> Writer<'a> {
         if !manifest.vital.is_empty() {
             return manifest.vital.iter().try_for_each(|(name, entry)| self.write(Path::new(name), entry));
         }
-        // A backup of 0.5.0 has them only in its index.
+        // The manifest may lack them, but the index has them.
         let scratch = Scratch::new(scratch.to_owned())?;
         let index = Index::load(&mut self.packs, &manifest.index, scratch.path())?;
         index.for_each(|name, entry| if layout::is_vital(name) { self.write(name, entry) } else { Ok(()) })

@@ -9,21 +9,20 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Destination, Scratch,
-    destination::Manifest,
-    error::{Result, if_whole},
+    Destination,
+    error::Result,
     index::Index,
-    layout::{IMAGES, JOBS, RECORDS},
-    packs::PackReader,
+    layout::{JOBS, RECORDS},
+    migrate::{self, stated},
 };
 
 /// Most gaps that a backup lists one by one. One more stands for the directory that has all the others.
 const GAPS_MAX: usize = 20;
 
-/// The parts of a gap's note, which is all that 0.6.0 stores and shows.
-const CANNOT: &str = " cannot be backed up (";
-const KEPT: &str = "its last good copy is kept";
-const NOT_KEPT: &str = "this backup has no good copy";
+/// The parts of a gap's note.
+pub(crate) const CANNOT: &str = " cannot be backed up (";
+pub(crate) const KEPT: &str = "its last good copy is kept";
+pub(crate) const NOT_KEPT: &str = "this backup has no good copy";
 
 /// A file or directory that a backup could not copy. A backup with a gap is *incomplete*.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +47,7 @@ impl fmt::Display for Gap {
 }
 
 impl Gap {
-    fn new(path: &Path, why: &str, has_copy: bool) -> Self {
+    pub(crate) fn new(path: &Path, why: &str, has_copy: bool) -> Self {
         // JSON has no other paths than UTF-8.
         Self {
             path: path.to_string_lossy().into_owned().into(),
@@ -56,12 +55,6 @@ impl Gap {
             has_copy,
             copy_time: None,
         }
-    }
-
-    fn from_note(note: &str) -> Option<Self> {
-        let (path, rest) = note.split_once(CANNOT)?;
-        let (why, copy) = rest.rsplit_once("): ")?;
-        [KEPT, NOT_KEPT].contains(&copy).then(|| Self::new(Path::new(path), why, copy == KEPT))
     }
 }
 
@@ -72,22 +65,10 @@ impl Destination {
     /// Its manifest is missing or damaged, or the disk refuses.
     pub fn gaps(&self, number: u64, scratch: &Path) -> Result<Vec<Gap>> {
         let manifest = self.manifest(number)?;
-        if let Some(gaps) = manifest.gaps {
-            return Ok(gaps);
+        match manifest.gaps {
+            Some(gaps) => Ok(gaps),
+            None => migrate::gaps(self, number, &manifest, scratch),
         }
-        // Releases up to 0.6.0 stored no list.
-        let (mut gaps, scratch) = (stated(&manifest), Scratch::new(scratch.to_owned())?);
-        let mut packs = PackReader::new(self, &manifest.mirrored);
-        let Some(index) = if_whole(Index::load(&mut packs, &manifest.index, scratch.path()))? else {
-            return Ok(gaps);
-        };
-        let records = Path::new(RECORDS);
-        let is_stated = gaps.iter().any(|gap| gap.path == records);
-        if !is_stated && !index.has_files(records)? && index.has_files(Path::new(IMAGES))? {
-            gaps.push(Gap::new(records, "it is missing or empty", false));
-        }
-        date(&mut gaps, self, number.saturating_sub(1), &index)?;
-        Ok(gaps)
     }
 }
 
@@ -129,10 +110,4 @@ fn copy_time(destination: &Destination, number: u64, path: &Path) -> Option<u64>
         }
     }
     None
-}
-
-/// The gaps that a manifest lists, or else those that its notes name.
-fn stated(manifest: &Manifest) -> Vec<Gap> {
-    let noted = || manifest.summary.notes.iter().filter_map(|note| Gap::from_note(note)).collect();
-    manifest.gaps.clone().unwrap_or_else(noted)
 }

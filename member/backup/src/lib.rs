@@ -15,7 +15,6 @@
 //! socket and no settings, and gives a restored directory no new identity.
 
 mod capture;
-mod compat;
 mod create;
 mod destination;
 mod error;
@@ -23,6 +22,7 @@ mod extract;
 mod gaps;
 mod index;
 mod layout;
+mod migrate;
 mod packs;
 mod progress;
 mod scratch;
@@ -33,9 +33,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::{create, extract};
-pub use create::{Created, Options, Order, Retention, create_with};
+pub use create::{Created, Order, Retention, create};
 pub use destination::{Destination, Summary};
 pub use error::BackupError;
 pub use extract::{Salvaged, extract_vital, salvage};

@@ -15,9 +15,8 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::{
-    BackupError, Destination, Options, Order, Progress, Sources, Summary,
+    BackupError, Destination, Order, Progress, Sources, Summary, create,
     create::add,
-    create_with,
     index::{Entry, Index},
     packs::{Content, PackReader, PackWriter},
     verify,
@@ -36,6 +35,9 @@ impl Machine {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let order = Order {
+            retention: crate::Retention::Set,
+            damaged: Vec::new(),
+            addresses: Vec::new(),
             data_dir: home.path().join("data"),
             sources: Sources::default(),
             name: "press".to_owned(),
@@ -74,13 +76,13 @@ impl Machine {
     }
 
     fn back_up(&self) -> Summary {
-        add(&self.destination, &self.order, &Options::default()).unwrap().summary
+        add(&self.destination, &self.order).unwrap().summary
     }
 
     fn restore(&self, number: u64) -> Result<PathBuf, BackupError> {
         let to = tempfile::tempdir_in(self.home.path()).unwrap().keep();
-        #[expect(deprecated, reason = "only this function fails for every damaged file")]
-        crate::extract(&self.destination, number, &to, &self.path("scratch")).map(|_| to)
+        let salvaged = crate::salvage(&self.destination, number, &to, &self.path("scratch"))?;
+        if salvaged.lost.is_empty() { Ok(to) } else { Err(BackupError::Damaged(salvaged.damage.join(", "))) }
     }
 
     fn whole_backups(&self) -> Vec<u64> {
@@ -230,10 +232,7 @@ fn retention_counts_only_readable_backups_and_spares_the_packs_of_missing_ones()
 
     machine.order.expects_backups = true;
     fs::rename(machine.path("nas/backups"), machine.path("away")).unwrap();
-    assert!(matches!(
-        add(&machine.destination, &machine.order, &Options::default()),
-        Err(BackupError::Unmounted(_))
-    ));
+    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Unmounted(_))));
     fs::rename(machine.path("away"), machine.path("nas/backups")).unwrap();
     assert_eq!(machine.whole_backups(), [1, 3]);
 }
@@ -299,17 +298,11 @@ fn only_the_member_and_its_replacement_add_backups() {
     let mut machine = Machine::new();
     machine.back_up();
     let old = std::mem::replace(&mut machine.order.node, NodeId::from_bytes([3; 16]));
-    assert!(matches!(
-        add(&machine.destination, &machine.order, &Options::default()),
-        Err(BackupError::Foreign(_))
-    ));
+    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Foreign(_))));
     machine.order.replaces = Some(old);
     machine.back_up();
     (machine.order.node, machine.order.replaces) = (old, None);
-    assert!(matches!(
-        add(&machine.destination, &machine.order, &Options::default()),
-        Err(BackupError::Foreign(_))
-    ));
+    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Foreign(_))));
 }
 
 #[test]
@@ -322,7 +315,7 @@ fn a_destination_that_is_not_mounted_gets_nothing() {
             expects_backups,
             ..machine.order.clone()
         };
-        create_with(&order, &Options::default(), PASSPHRASE, Progress::default()).unwrap_err()
+        create(&order, PASSPHRASE, Progress::default()).unwrap_err()
     };
     fs::create_dir(machine.path("mnt")).unwrap();
     assert!(matches!(attempt("mnt", true, true), BackupError::Unmounted(_)));

@@ -8,7 +8,7 @@
 //!   DATA/commissioning/.backbone              if it was uploaded
 //! ```
 //!
-//! `SET` is `STATION@RECIPE`. For the recipe 0 it is `STATION`, as 0.4.0 has it for every station.
+//! `SET` is `STATION@RECIPE`. For the recipe 0 it is `STATION`.
 
 use std::{
     collections::BTreeMap,
@@ -208,7 +208,7 @@ impl ImageSet {
         disk::rename(&self.directory.join(WORK), &self.directory.join(TAUGHT))
     }
 
-    /// The options of the last result. One of 0.5.0 has none.
+    /// The options of the last result.  They may be missing.
     pub(super) fn options(&self) -> Option<serde_json::Value> {
         let (_, folder) = self.taught().ok()??;
         serde_json::from_slice(&fs::read(folder.with_file_name(OPTIONS)).ok()?).ok()

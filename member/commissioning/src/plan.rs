@@ -95,7 +95,7 @@ impl Plan {
         [self.line.get(before), self.draft.get(after)].map(|recipe| recipe?.threshold)
     }
 
-    /// Whether these pairs must be reviewed. A change that 0.4.0 could make is applied as it was then.
+    /// Whether these pairs must be reviewed. A change that involves no taught model, version or threshold need not be.
     pub(super) fn needs_review(&self, pairs: &[Pair]) -> bool {
         let is_pinned =
             |recipe: Option<&Recipe>| recipe.is_some_and(|it| it.version.is_some() || it.threshold.is_some());

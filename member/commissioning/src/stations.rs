@@ -274,8 +274,7 @@ impl Stations {
         });
         // To the nanosecond, so that two calls at once do not share a file either.
         let (own, nonce) = (self.directory.config(), format!("{:?}", wall_clock()));
-        let draft =
-            Draft::with_nonce(settings, previous.as_ref(), changes, &own, &nonce).map_err(rejected)?;
+        let draft = Draft::new(settings, previous.as_ref(), changes, &own, &nonce).map_err(rejected)?;
         Ok(Checked {
             draft,
             secrets: secrets.map(|secret| secret.filter(|text| !text.0.is_empty())),
@@ -340,19 +339,17 @@ impl Stations {
         if only_checks {
             return Ok((None, Vec::new()));
         }
-        push.sort(&mut members);
+        SettingsPush::sort(&mut members);
         let work = async {
             push.apply_all(&members)
                 .await
                 .map_err(|(row, error)| unchanged(format!("{}: {error}", row.name)))?;
-            let (mut kept, mut warnings) = (Vec::new(), Vec::new());
+            let mut warnings = Vec::new();
             for row in &members {
-                match push.ask(row.node, SettingsStep::Keep).await {
-                    Ok(_) => kept.push(row.node),
-                    Err(error) => warnings.push(format!("{} did not confirm the change: {error}", row.name)),
+                if let Err(error) = push.ask(row.node, SettingsStep::Keep).await {
+                    warnings.push(format!("{} did not confirm the change: {error}", row.name));
                 }
             }
-            push.publish(&kept.into_iter().collect()).await;
             Ok::<_, Fault>(warnings)
         };
         let warnings = push.leased(&members, Box::pin(work)).await?;
@@ -382,9 +379,6 @@ impl Stations {
             |why: String| Fault::new(FaultCode::Unreachable, format!("{} does not respond: {why}", row.name));
         match timeout(ORDER_TIMEOUT, call).await.map_err(|_| unreachable("timeout".to_owned()))? {
             Ok(reply) => Ok((decode_part(&reply.result)?, reply.payload)),
-            Err(CallFailure::Fault { fault, .. }) if fault.code == FaultCode::MethodNotFound => {
-                Err(rejected(format!("{} runs an earlier release: upgrade it first", row.name)))
-            }
             Err(CallFailure::Fault { fault, .. }) => Err(fault),
             Err(failure) => Err(unreachable(failure.to_string())),
         }

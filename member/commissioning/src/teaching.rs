@@ -367,7 +367,7 @@ pub(super) fn summary(model: &str, report: &Path) -> io::Result<Value> {
         "proposed_region": report["proposed_region"],
         "good": scores("good"),
         "bad": scores("bad"),
-        // A result of 0.4.0 may still wait to be published.
+        // A report without checks is of a model with the first one.
         "checks": report.get("checks").cloned().unwrap_or_else(|| json!(["surface"])),
         "fixed_position": report["fixed_position"] == true,
         "odd": odd,

@@ -16,7 +16,7 @@ use super::{
     setting::Raw,
     tables::{Table, TableKey, path},
 };
-use crate::{loaded::LoadedConfig, origin::Origin, sections::Config, settings::Settings};
+use crate::{origin::Origin, sections::Config, settings::Settings};
 
 /// The directory in which relative paths are resolved, below the data directory.
 pub const SECRETS_DIRECTORY: &str = "secrets";
@@ -40,11 +40,11 @@ impl Settings {
     }
 }
 
-impl LoadedConfig {
+impl Settings {
     /// Lists the pushed files that are outside the allowed directories or missing on a gateway.
     ///
-    /// The `stored` files are exempt while their destination is unchanged, so that settings that an earlier release
-    /// accepted keep working, and a file that was lost later does not block every other push.
+    /// The `stored` files are exempt while their destination is unchanged, so that stored settings keep
+    /// working, and a file that was lost later does not block every other push.
     pub fn check_pushed_files(&self, stored: &[PushedFile], has_gateway: bool) -> Vec<Mistake> {
         let check = |PushedFile { file, is_outside }: &PushedFile| {
             let place = self.origin(&file.owner);
@@ -101,8 +101,7 @@ impl<'a> Locator<'a> {
         mistakes
     }
 
-    /// Resolves all other pushed files. Paths outside the allowed directories are left unchanged, as earlier releases
-    /// did.
+    /// Resolves all other pushed files. Paths outside the allowed directories are left unchanged.
     pub(super) fn locate_pushed(&self, settings: &mut Settings) -> Vec<PushedFile> {
         let mut files = Vec::new();
         for broker in &mut settings.config.brokers {
@@ -124,8 +123,7 @@ impl<'a> Locator<'a> {
     fn locate(&self, mut file: NamedFile) -> Option<PushedFile> {
         self.pushed_at(&file.owner)?;
         let located = self.secrets.join(&file.path);
-        // Earlier releases looked for a relative path in the working directory.
-        let is_in_working_directory = file.path.is_relative() && !located.exists() && file.path.exists();
+        let is_in_working_directory = crate::migrate::is_in_working_directory(&file.path, &located);
         let is_outside = is_in_working_directory || !self.allows(&file.path);
         if !is_outside {
             file.path = located;

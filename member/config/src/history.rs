@@ -13,7 +13,7 @@ use super::{
     tables::{REMOVE, SECTIONS},
 };
 
-/// The prefix of a revision's last line. As a comment, the line is signed with the text, and earlier releases keep it.
+/// The prefix of a revision's last line. As a comment, the line is signed with the text.
 const STAMP_PREFIX: &str = "# Pushed at ";
 
 /// Appends the time and the author to the text of a push.
@@ -60,7 +60,7 @@ fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Resul
     let state = common.iter().fold(String::new(), |state, revision| merge(&state, &revision.text));
     let (touched, mut previous) = (touched_keys(&last.text), entries(&state));
     let replaces_all = last.text.starts_with(REPLACES_ALL) || touched.iter().any(|key| !key.contains('.'));
-    // Members of 0.6.0 cannot unset a key, and a removal also hides a table of the member's own file.
+    // A removal also hides a table of the member's own file.
     if others.is_empty() && (replaces_all || touched.iter().any(|key| !previous.contains_key(key))) {
         return Ok([REPLACES_ALL, &state].concat());
     }

@@ -165,10 +165,9 @@ impl Key {
 /// - `via`: another parser.
 /// - `if`: a validation rule.
 /// - `with`: the getter and setter of a value that is not a single field.
-/// - `in`: the value's field in [`Settings`], if its section has none.
 macro_rules! keys {
     ($(
-        $section:ident.$name:ident $(in $field:ident)? $(with $get:ident $set:ident)?:
+        $section:ident.$name:ident $(with $get:ident $set:ident)?:
         $($live:ident)? $allowed:literal $(as $form:ident)? $(via $read:expr)? $(, if $valid:expr)?;
         $about:literal
     )*) => {
@@ -180,22 +179,20 @@ macro_rules! keys {
             about: $about,
             set: |config, raw| {
                 let Some(value) = keys!(@read raw $($form)? $(, $read)?) else { return false };
-                let _place = &keys!(@get config.$section.$name $(in $field)? $($get)?);
+                let _place = &keys!(@get config.$section.$name $($get)?);
                 $(if !check(&value, _place, $valid) {
                     return false;
                 })?
-                keys!(@set config.$section.$name $(in $field)? $($set)? = value);
+                keys!(@set config.$section.$name $($set)? = value);
                 true
             },
-            get: |config| keys!(@write keys!(@get config.$section.$name $(in $field)? $($get)?), $($form)?),
-            take: keys!(@take $($live)?: $section.$name $(in $field)? $(, $get $set)?),
+            get: |config| keys!(@write keys!(@get config.$section.$name $($get)?), $($form)?),
+            take: keys!(@take $($live)?: $section.$name $(, $get $set)?),
         },)*];
     };
     (@get $config:ident.$section:ident.$name:ident) => { $config.config.$section.$name };
-    (@get $config:ident.$section:ident.$name:ident in $field:ident) => { $config.$field };
     (@get $config:ident.$section:ident.$name:ident $get:ident) => { $config.config.$section.$get() };
     (@set $config:ident.$section:ident.$name:ident = $value:ident) => { $config.config.$section.$name = $value };
-    (@set $config:ident.$section:ident.$name:ident in $field:ident = $value:ident) => { $config.$field = $value };
     (@set $config:ident.$section:ident.$name:ident $set:ident = $value:ident) => { $config.config.$section.$set($value) };
     (@read $raw:ident) => { Setting::read($raw) };
     (@read $raw:ident $form:ident) => { $form::read($raw) };
@@ -237,7 +234,7 @@ port forwarding, or to use one network only. Flag: `--advertise`."
     "Members to contact where mDNS does not reach. One that responds is enough. Flag: `--seed`."
     member.mdns: "true or false";
     "Discover members by mDNS. Flag: `--no-mdns`."
-    member.relay in relay: live "true or false";
+    member.relay: live "true or false";
     "Relay between machines that cannot reach each other. See docs/operations/firewalls.md."
     member.preset: "\"lan\" or \"fast\"";
     "Failure detection timing. \"lan\" tolerates busy machines and wireless links. \"fast\" detects failures
@@ -297,7 +294,7 @@ request. See docs/guides/model-loading.md."
 unloaded."
     node.idle_timeout: "a duration, for example \"10m\"; 0s is unlimited";
     "With `on_demand`, unload a model after this long without a request."
-    node.run_memory_max in run_memory_max: live "a size from 64MiB, for example \"8GiB\", or \"auto\"",
+    node.run_memory_max: live "a size from 64MiB, for example \"8GiB\", or \"auto\"",
         if |size: &Option<Size>| size.is_none_or(|size| size.0 >= RUN_MEMORY_MIN);
     "Memory for the tensors of all running requests. \"auto\" is half of the machine's or its cgroup's
 beyond 384 MiB. See docs/operations/memory.md."
@@ -371,7 +368,7 @@ docs/operations/api-keys.md#who-needs-a-key."
 nobody."
     gateway.recent: live "a whole number from 0 to 1000", if |n| *n <= 1_000;
     "Recent images to keep for the web UI, within 64 MiB. Viewing them needs a key with `requests.get`."
-    gateway.access_log in access_log: live "\"off\", \"file\" or \"stdout\"";
+    gateway.access_log: live "\"off\", \"file\" or \"stdout\"";
     "A JSON line for each request. See docs/operations/requests.md#access-log."
     gateway.traces: live "the address of a collector without a password, for example \"http://127.0.0.1:4318\", or \"none\""
         as OrNone, if is_http_url;
@@ -594,41 +591,6 @@ mod tests {
     fn accepts(path: &str, raw: &Raw) -> bool {
         let key = KEYS.iter().find(|key| key.path() == path).expect("the key is there");
         (key.set)(&mut Settings::default(), raw)
-    }
-
-    /// Rows that use `in`. Any field of `Settings` will do, so these use `origins`.
-    mod outside_of_config {
-        use std::collections::BTreeMap;
-
-        use super::*;
-        use crate::Origin;
-
-        impl Setting for BTreeMap<String, Origin> {
-            fn read(raw: &Raw) -> Option<Self> {
-                Some([(raw.text()?.to_owned(), Origin::Default)].into())
-            }
-
-            fn write(&self) -> toml::Value {
-                self.keys().map(String::as_str).collect::<String>().into()
-            }
-        }
-
-        keys! {
-            gateway.at_once in origins: live "a text";
-            "Changes while the member runs."
-            gateway.at_restart in origins: "a text";
-            "Needs a restart."
-        }
-    }
-
-    #[test]
-    fn a_key_of_a_released_section_can_have_its_field_outside_of_config() {
-        let [live, later] = outside_of_config::KEYS else { panic!("there are two rows") };
-        let (mut running, mut new) = (Settings::default(), Settings::default());
-        assert!((live.set)(&mut new, &Raw::Text("on".to_owned())));
-        live.take.unwrap()(&mut running, &new);
-        assert_eq!((live.path(), (live.get)(&running)), ("gateway.at_once".to_owned(), "on".into()));
-        assert!(later.take.is_none());
     }
 
     #[test]

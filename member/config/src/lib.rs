@@ -7,15 +7,14 @@
 #![expect(missing_docs, reason = "some items are public for `lineside-member` only")]
 
 mod brokers;
-mod compat;
 pub mod edit;
 mod error;
 mod files;
 pub mod history;
 mod keys;
 mod load;
-mod loaded;
 pub mod merge;
+mod migrate;
 mod named_file;
 mod origin;
 mod pushed;
@@ -37,13 +36,10 @@ mod upstreams;
 pub use lineside_gateway::{GatewayConfig, JobsConfig, Tls};
 pub use lineside_jobs::ReplicationSecret;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use compat::{changed_keys, load, load_file, show_json, show_text};
 pub use error::{InvalidConfig, Mistake};
 pub use files::SECRETS_DIRECTORY;
 pub use keys::is_level;
 pub use load::{ConfigSource, Flag, PORTS_FILE, Sources, load_pushed};
-pub use loaded::LoadedConfig;
 pub use merge::REPLACES_ALL;
 pub use named_file::{NamedFile, PushedFile};
 pub use origin::Origin;
@@ -55,7 +51,7 @@ pub use sections::{
     ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node,
     Preset, host_name, usual_data_dir,
 };
-pub use settings::{AccessLog, Settings};
+pub use settings::Settings;
 pub use show::{Style, sample};
 pub use stations::retention::trim_superseded;
 pub use stations::{draft, history as station_history, judging::Judging, recipes};

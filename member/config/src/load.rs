@@ -31,7 +31,6 @@ use super::{
 };
 use crate::{
     error::fail_on,
-    loaded::LoadedConfig,
     origin::Origin,
     sections::{Config, Control, Node},
     setting::raw_spanned,
@@ -206,12 +205,12 @@ fn read_sources<'a>(
 ///
 /// # Errors
 /// Every mistake that was found.
-pub fn load_pushed(text: &str, own: &Config) -> Result<LoadedConfig, InvalidConfig> {
+pub fn load_pushed(text: &str, own: &Config) -> Result<Settings, InvalidConfig> {
     let (mut loader, file) = (Loader::default(), Path::new("the settings"));
     loader.file(file, text.as_bytes(), Layer::Pushed);
     loader.settings.config.member.secret_dirs.clone_from(&own.member.secret_dirs);
     loader.resolve_files(&own.data_dir(), Some(file));
-    Ok(loader.finish()?.base)
+    loader.finish()
 }
 
 /// The role of a file among the sources.

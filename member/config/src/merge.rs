@@ -12,8 +12,7 @@ use super::tables::{REMOVE, SECTIONS};
 /// First line of a push that replaces everything pushed before. Any other push keeps the keys that it does not name.
 pub const REPLACES_ALL: &str = "# In the place of all that was pushed before.\n";
 
-/// The start of each of a push's first lines that removes a key from the pushed settings. Releases up to 0.6.0 take it
-/// for a comment.
+/// The start of each of a push's first lines that removes a key from the pushed settings.
 pub(crate) const UNSETS: &str = "# Removed from the pushed settings: ";
 
 /// Lists the keys that a push removes, such as `gateway.burst`.
@@ -27,7 +26,7 @@ pub fn touched_keys(push: &str) -> BTreeSet<String> {
 }
 
 /// Returns the marker line of pushed settings whose tables are merged with those of the member's own file. Without it,
-/// they hide all of those tables, which is what `[[brokers]]` means in files of earlier releases.
+/// they hide all of those tables.
 fn merged_mark(section: &str) -> String {
     format!("# These [[{section}]] tables are merged by name with those of the member's own file.")
 }

@@ -28,7 +28,6 @@ impl NamedFile {
 #[derive(Clone, Debug, PartialEq)]
 pub struct PushedFile {
     pub file: NamedFile,
-    /// Whether the file is outside the allowed directories. Earlier releases enforced that only for upstreams and
-    /// stations.
+    /// Whether the file is outside the allowed directories. Only stored settings may name such a file.
     pub is_outside: bool,
 }

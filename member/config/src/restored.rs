@@ -100,7 +100,7 @@ mod tests {
         let value = home.path().display().to_string();
         let flags = vec![Flag { key: "member.data_dir", flag: "--data-dir", value }];
         let config =
-            Settings::load(&Sources { file: Some(own), environment: Vec::new(), flags }).unwrap().base.config;
+            Settings::load(&Sources { file: Some(own), environment: Vec::new(), flags }).unwrap().config;
         let shown = |path: &str| {
             let key = KEYS.iter().find(|key| key.path() == path).unwrap();
             (key.get)(&config.clone().into()).as_integer().unwrap()

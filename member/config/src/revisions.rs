@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lineside_wire::{NodeId, RevisionId, SettingsRevision};
+use lineside_wire::{RevisionId, SettingsRevision};
 use serde::{Deserialize, Serialize};
 
 use super::merge::{REPLACES_ALL, entries, merge, touched_keys, unset_keys};
@@ -184,12 +184,6 @@ impl RevisionLog {
             .rev()
             .find_map(|revision| Some((revision.header.id, requires_keys(revision)?)));
         last.is_some_and(|(id, is_required)| is_required && !self.applied.contains(&id))
-    }
-
-    /// Returns the newest revision that selects a member of an earlier release, but was not delivered to it.
-    pub fn undelivered(&self, node: NodeId, labels: &Labels) -> Option<RevisionId> {
-        let missed = self.selecting(labels).rfind(|revision| !revision.header.delivered.contains(&node));
-        missed.map(|revision| revision.header.id)
     }
 
     fn selecting(&self, labels: &Labels) -> impl DoubleEndedIterator<Item = &SettingsRevision> {

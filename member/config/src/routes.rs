@@ -11,7 +11,7 @@ use super::{
     setting::OrNone,
     tables::{EDITS_MAX, Item, Problem, Reader, Table, TableKey, path, table_keys},
 };
-use crate::{error::fail_on, loaded::LoadedConfig};
+use crate::{error::fail_on, settings::Settings};
 
 /// The key of a route's targets.
 pub(super) const TARGETS: &str = "targets";
@@ -139,7 +139,7 @@ impl Table for TargetConfig {
     }
 }
 
-impl LoadedConfig {
+impl Settings {
     /// Checks each target against its upstream, which may come from another file.
     ///
     /// Only a gateway must pass this check: a node also receives the pushed routes, and may lack the gateways' own

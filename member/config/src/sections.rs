@@ -64,6 +64,8 @@ pub struct Member {
     pub seeds: Vec<SocketAddr>,
     /// Whether to discover members by mDNS.
     pub mdns: bool,
+    /// Whether to relay between machines that cannot reach each other.
+    pub relay: bool,
     /// The failure detection timing.
     pub preset: Preset,
     /// The time between two probes of a member; `None` uses the preset.
@@ -133,6 +135,8 @@ pub struct Node {
     pub memory_max: Size,
     /// How long a model that was loaded on demand stays without a request; 0 is unlimited.
     pub idle_timeout: Duration,
+    /// The memory for the tensors of all running requests; `None` follows that of the machine or its cgroup.
+    pub run_memory_max: Option<Size>,
     /// Whether a model is validated in a separate process before it is loaded.
     pub trial: bool,
     /// The timeout of a validation run.
@@ -243,6 +247,7 @@ impl Default for Member {
             advertise: None,
             seeds: Vec::new(),
             mdns: true,
+            relay: true,
             preset: Preset::Lan,
             probe_interval: None,
             probe_timeout: None,
@@ -269,6 +274,7 @@ impl Default for Node {
             load: None,
             on_demand: false,
             idle_timeout: Duration::ZERO,
+            run_memory_max: None,
             memory_max: Size(0),
             trial: true,
             trial_time_max: Duration::from_secs(120),

@@ -307,7 +307,7 @@ impl InBytes {
     }
 }
 
-/// Reads a rate, and writes a whole one without a fraction, as earlier releases read it.
+/// Reads a rate, and writes a whole one without a fraction.
 pub(crate) struct AsRate;
 
 impl AsRate {
@@ -462,7 +462,7 @@ words! {
         "power_of_two" = PowerOfTwo,
         "rendezvous" = Rendezvous,
     }
-    crate::settings::AccessLog { "off" = Off, "file" = File, "stdout" = Stdout }
+    lineside_gateway::access_log::AccessLogMode { "off" = Off, "file" = File, "stdout" = Stdout }
     LogFormat { "auto" = Auto, "human" = Human, "json" = Json }
     Control { "watch" = Watch, "poll" = Poll, "explicit" = Explicit }
     Tls { "off" = Off, "auto" = Auto, "cluster" = Cluster, "files" = Files }

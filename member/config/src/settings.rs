@@ -1,48 +1,43 @@
-//! All settings of a member, in a type that can gain new fields.
+//! Loaded settings, with the origin of each value.
 
-use std::ops::{Deref, DerefMut};
+use std::collections::BTreeMap;
 
-use lineside_gateway::{JobsConfig, access_log::Sink};
+use lineside_gateway::{
+    JobsConfig,
+    access_log::{AccessLogMode, Sink},
+};
 
-use crate::{loaded::LoadedConfig, sections::Config, units::Size};
+use crate::{
+    error::{InvalidConfig, Mistake, fail_on},
+    named_file::PushedFile,
+    origin::Origin,
+    sections::Config,
+};
 
-/// The settings of a member, with their origins.
-///
-/// [`Config`] and its sections cannot gain a field. A new setting is a field here, which its row in the table of
-/// settings names with `in`.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
+/// Settings that passed every check, with their origins.
+#[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The values that [`Config`] has fields for, and the origins of all values.
-    pub base: LoadedConfig,
-    /// `gateway.access_log`.
-    pub access_log: AccessLog,
-    /// `node.run_memory_max`; `None` follows the memory of the machine or its cgroup.
-    pub run_memory_max: Option<Size>,
-    /// `member.relay`.
-    pub relay: bool,
+    /// The effective settings.
+    pub config: Config,
+    /// The origin of each key's value. A key that is missing has its default.
+    pub origins: BTreeMap<String, Origin>,
+    /// The files that pushed settings name, except those of upstreams and stations.
+    pub pushed_files: Vec<PushedFile>,
 }
 
-/// Where a gateway writes a line for each request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum AccessLog {
-    /// The access log is off.
-    #[default]
-    Off,
-    /// To `access.jsonl` in the data directory. The path is fixed, because a push could otherwise write to any file.
-    File,
-    /// To standard output.
-    Stdout,
+impl From<Config> for Settings {
+    fn from(config: Config) -> Self {
+        Self { config, ..Self::default() }
+    }
 }
 
 impl Settings {
     /// Returns where the access log goes, if it is on.
     pub fn access_log_sink(&self) -> Option<Sink> {
-        match self.access_log {
-            AccessLog::Off => None,
-            AccessLog::File => Some(Sink::File(self.config.data_dir().join("access.jsonl"))),
-            AccessLog::Stdout => Some(Sink::Stdout),
+        match self.config.gateway.access_log {
+            AccessLogMode::Off => None,
+            AccessLogMode::File => Some(Sink::File(self.config.data_dir().join("access.jsonl"))),
+            AccessLogMode::Stdout => Some(Sink::Stdout),
         }
     }
 
@@ -51,38 +46,45 @@ impl Settings {
         self.origins.contains_key("jobs.disk_free_percent")
             || self.config.jobs.disk_free_percent != JobsConfig::default().disk_free_percent
     }
-}
 
-impl Default for Settings {
-    fn default() -> Self {
-        LoadedConfig::default().into()
+    /// Returns the origin of a key's value.
+    pub fn origin(&self, key: &str) -> &Origin {
+        self.origins.get(key).unwrap_or(&Origin::Default)
     }
-}
 
-impl From<LoadedConfig> for Settings {
-    /// Gives all further settings their defaults.
-    fn from(base: LoadedConfig) -> Self {
-        Self { base, access_log: AccessLog::default(), run_memory_max: None, relay: true }
+    /// Runs the checks that depend on the machine and its roles, which loading omits.
+    ///
+    /// # Errors
+    /// The errors of [`Self::check_paths`], and on a gateway those of [`Self::check_routes`].
+    pub fn check(&self, has_gateway: bool) -> Result<(), InvalidConfig> {
+        self.check_paths()?;
+        if has_gateway { self.check_routes() } else { Ok(()) }
     }
-}
 
-impl From<Config> for Settings {
-    /// Gives all further settings their defaults.
-    fn from(config: Config) -> Self {
-        LoadedConfig { config, ..LoadedConfig::default() }.into()
-    }
-}
-
-impl Deref for Settings {
-    type Target = LoadedConfig;
-
-    fn deref(&self) -> &LoadedConfig {
-        &self.base
-    }
-}
-
-impl DerefMut for Settings {
-    fn deref_mut(&mut self) -> &mut LoadedConfig {
-        &mut self.base
+    /// Checks that the paths in the settings exist on this machine.
+    ///
+    /// # Errors
+    /// A configured directory or file does not exist.
+    pub fn check_paths(&self) -> Result<(), InvalidConfig> {
+        let Config { node, gateway, certs, .. } = &self.config;
+        let models = node.models.as_ref().filter(|path| !path.is_dir());
+        let models = models.map(|path| ("node.models", format!("{} is not a directory", path.display())));
+        let files = [
+            ("node.onnxruntime", &node.onnxruntime),
+            ("gateway.tls_certificate", &gateway.tls_certificate),
+            ("gateway.tls_key", &gateway.tls_key),
+            ("certs.passphrase_file", &certs.passphrase_file.0),
+        ];
+        let files = files.into_iter().filter_map(|(key, path)| {
+            let path = path.as_ref().filter(|path| !path.is_file())?;
+            Some((key, format!("{} is not a file", path.display())))
+        });
+        let mistakes = models.into_iter().chain(files).map(|(key, why)| Mistake::Conflict {
+            place: self.origin(key).clone(),
+            key: key.to_owned(),
+            why,
+            remedy: "name one that exists, or remove the setting",
+        });
+        fail_on(mistakes.collect())
     }
 }

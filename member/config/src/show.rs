@@ -12,7 +12,7 @@ use super::{
     stations::{TRIGGER, TriggerTable},
     tables::{Table, path},
 };
-use crate::{loaded::LoadedConfig, origin::Origin, settings::Settings};
+use crate::{origin::Origin, settings::Settings};
 
 /// The header of every file that is written with comments.
 const HEADER: &str = "\
@@ -121,7 +121,7 @@ impl Settings {
     }
 }
 
-fn write_tables(text: &mut String, loaded: &LoadedConfig, style: Style) {
+fn write_tables(text: &mut String, loaded: &Settings, style: Style) {
     let (brokers, RoutingConfig { upstreams, routes }) =
         (&loaded.config.brokers, &loaded.config.gateway.routing);
     let origin = |path: String| (style == Style::Origins).then(|| loaded.origin(&path));

@@ -20,7 +20,7 @@ use super::{
     setting::{OrNone, Raw, Setting},
     tables::{Item, Problem, Reader, Table, TableKey, path, table_keys},
 };
-use crate::{error::fail_on, loaded::LoadedConfig, origin::Origin};
+use crate::{error::fail_on, origin::Origin, settings::Settings};
 
 /// The key of a station's trigger.
 pub(super) const TRIGGER: &str = "trigger";
@@ -164,7 +164,7 @@ pub(super) fn pushed_command(station: &StationConfig, place: &Origin) -> Option<
     })
 }
 
-impl LoadedConfig {
+impl Settings {
     /// Checks a file before it is pushed. Each member checks it again.
     ///
     /// # Errors

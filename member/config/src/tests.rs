@@ -242,7 +242,7 @@ fn a_file_means_the_same_however_it_was_saved() {
     let load = |bytes: &[u8]| {
         std::fs::write(&file, bytes).expect("a file");
         Settings::load(&Sources { file: Some(file.clone()), ..Sources::default() })
-            .map(|loaded| loaded.base.config)
+            .map(|loaded| loaded.config)
     };
     let clean = "# Pr\u{fc}fstand\n[node]\nqueue_max = 9\n";
     let expected = load(clean.as_bytes()).expect("a good file");

@@ -11,7 +11,7 @@ use super::{
     setting::{OrNone, SizeOrNone},
     tables::{Problem, Table, TableKey, path, table_keys},
 };
-use crate::loaded::LoadedConfig;
+use crate::settings::Settings;
 
 /// The maximum number of URLs of one upstream. Each request compares all of them.
 const URLS_MAX: usize = 16;
@@ -107,7 +107,7 @@ impl Table for UpstreamConfig {
     }
 }
 
-impl LoadedConfig {
+impl Settings {
     /// Lists the files of upstreams that this machine lacks, except those of the `known` upstreams.
     ///
     /// Missing files do not keep a member from starting, because local models must work without any upstream.

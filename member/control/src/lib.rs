@@ -16,7 +16,6 @@
 pub mod authority;
 pub mod child;
 pub mod cluster;
-mod compat;
 pub mod cordon;
 pub mod data_dir;
 pub mod error;

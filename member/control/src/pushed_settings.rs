@@ -316,11 +316,7 @@ mod tests {
         );
         assert_eq!(compare(&source, &started, false, text).live, ["log.level"]);
         source.pushed().replace(text.as_bytes()).expect("writable");
-        assert_eq!(
-            source.settings().expect("good").base.config.gateway.burst,
-            9,
-            "it counts before the own file"
-        );
+        assert_eq!(source.settings().expect("good").config.gateway.burst, 9, "it counts before the own file");
         // Repeating the push leaves only the restart.
         let again = compare(&source, &started, true, text);
         assert_eq!((again.live.len(), again.later.len()), (0, 1));
@@ -391,7 +387,7 @@ mod tests {
             }
             let stored = text(settings, "a.test", outside);
             source.pushed().replace(stored.as_bytes()).expect("writable");
-            let files = source.settings().expect("it keeps working").base.pushed_files;
+            let files = source.settings().expect("it keeps working").pushed_files;
             assert!(files[0].is_outside && files[0].file.path.to_str() == Some(outside), "{files:?}");
             assert_eq!(mistakes(&format!("{stored}\n[log]\nlevel = 'debug'")), "");
             assert!(

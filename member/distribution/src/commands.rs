@@ -13,7 +13,7 @@ use crate::{Author, DESIRED_MODELS_MAX, DesiredState, Inventory, KnownModels, pl
 pub struct Commands<'a> {
     /// The desired state on this member.
     pub desired: &'a mut DesiredState,
-    /// Holds the removals that members of earlier releases made.
+    /// Holds the removals that are stored beside the desired state.
     pub known: &'a KnownModels,
     /// The versions that the members hold.
     pub inventory: &'a Inventory<'a>,
@@ -190,7 +190,7 @@ impl Commands<'_> {
         held.next().map(|copy| (copy.manifest, copy.origin)).or_else(removed)
     }
 
-    /// Returns the author, with a time later than every legacy removal of the model, because those are ordered by time.
+    /// Returns the author, with a time later than every stored removal of the model, because those are ordered by time.
     fn author<'b>(&self, name: &ModelName) -> Author<'b>
     where
         Self: 'b,

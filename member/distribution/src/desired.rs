@@ -51,7 +51,7 @@ pub struct Author<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredState {
     models: BTreeMap<ModelName, DesiredModel>,
-    /// Kept separate from `models`, so that merging the same entry from a member of 0.6.0 cannot overwrite an outcome.
+    /// Kept separate from `models`, so that merging the same entry  cannot overwrite an outcome.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     outcomes: BTreeMap<ModelName, Vec<RolloutOutcome>>,
     /// The `place` of each content that has served, from a model's first one on.
@@ -108,9 +108,18 @@ impl DesiredState {
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self.models.range::<ModelName, _>((from, Bound::Unbounded)).map(|(_, record)| record);
         let mut rest = rest.filter(|record| model.as_ref().is_none_or(|model| *model == record.name));
+        let models: Vec<_> = rest.by_ref().take(PAGE_MODELS).cloned().collect();
         DesiredResult {
-            models: rest.by_ref().take(PAGE_MODELS).cloned().collect(),
+            outcomes: models
+                .iter()
+                .filter_map(|model| self.outcomes.get(&model.name))
+                .flatten()
+                .cloned()
+                .collect(),
+            places: models.iter().flat_map(|model| self.places_of(&model.name)).collect(),
             more: rest.next().is_some(),
+            models,
+            ..DesiredResult::default()
         }
     }
 

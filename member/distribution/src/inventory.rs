@@ -11,8 +11,6 @@ use crate::ListedMember;
 pub(crate) struct Holding<'a> {
     pub(crate) node: NodeId,
     pub(crate) is_present: bool,
-    /// Whether the member runs a release without a desired state.
-    pub(crate) is_legacy: bool,
     pub(crate) copy: &'a ModelCopy,
 }
 
@@ -20,8 +18,6 @@ pub(crate) struct Holding<'a> {
 #[derive(Debug)]
 pub struct Inventory<'a> {
     pub(crate) own: NodeId,
-    /// Whether any member that shares its models runs a release without a desired state.
-    pub(crate) has_legacy: bool,
     holdings: BTreeMap<&'a ModelName, Vec<Holding<'a>>>,
     idle: BTreeMap<&'a ModelName, BTreeSet<ModelVersion>>,
 }
@@ -36,13 +32,11 @@ impl<'a> Inventory<'a> {
         members: &[ListedMember<'a>],
     ) -> Self {
         let others = || members.iter().filter(|member| member.node != own);
-        let here = copies.iter().map(|copy| Holding { node: own, is_present: true, is_legacy: false, copy });
+        let here = copies.iter().map(|copy| Holding { node: own, is_present: true, copy });
         let elsewhere = others().flat_map(|&ListedMember { node, is_present, shared }| {
-            let is_legacy = shared.desired.is_none();
-            shared.copies.iter().map(move |copy| Holding { node, is_present, is_legacy, copy })
+            shared.copies.iter().map(move |copy| Holding { node, is_present, copy })
         });
-        let has_legacy = others().any(|member| member.shared.desired.is_none());
-        let mut inventory = Self { own, has_legacy, holdings: BTreeMap::new(), idle: BTreeMap::new() };
+        let mut inventory = Self { own, holdings: BTreeMap::new(), idle: BTreeMap::new() };
         for holding in here.chain(elsewhere).filter(|holding| !holding.copy.partial) {
             inventory.holdings.entry(&holding.copy.name).or_default().push(holding);
         }

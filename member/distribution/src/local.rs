@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Author, DesiredState, Inventory, KnownModels,
     desired::{FIRST_COUNTER, VERSIONS_MAX},
-    legacy,
+    migrate,
     plan::{choose, is_removed},
 };
 
@@ -121,9 +121,7 @@ impl LocalFiles {
             }
             adopt(desired, known, inventory, name);
         }
-        legacy::import(desired, known, inventory);
-        let exported = legacy::export(desired, known, inventory);
-        known.merge(exported.iter(), now_ms);
+        migrate::end_removals(desired, known, now_ms);
     }
 
     /// Makes a file that serves here the desired content of its version, if the operator added or replaced it.
@@ -223,7 +221,6 @@ fn adopt(desired: &mut DesiredState, known: &KnownModels, inventory: &Inventory<
         let is_left_to_origin = inventory.serving(name).any(|holding| {
             holding.node == copy.origin
                 && holding.node != inventory.own
-                && !holding.is_legacy
                 && holding.copy.version == copy.version
         });
         if !is_left_to_origin {

@@ -4,34 +4,15 @@
 //! announces that, and then also gets replicas of these models, in addition to the machines that their own `copies`
 //! select.
 
-use std::collections::BTreeSet;
-
 use lineside_wire::{
-    Diagnostic, ModelCopy, ModelName, NodeId, Severity, SharedModels, SharedPipeline, UsedModel, problem,
+    Diagnostic, ModelCopy, ModelName, Severity, SharedModels, SharedPipeline, UsedModel, problem,
     versions::has_labels,
 };
 
 use crate::{Machine, Placement, place};
 
-/// The label that is added to the `place` of a pipeline or a WebAssembly model. No member of an earlier release has it,
-/// so none fetches a model that it cannot load, or counts towards its `copies`. Settings cannot name it: they allow no
-/// colon.
-const FORMAT_LABEL: &str = "lineside:formats=2";
-
 /// The maximum number of models in the pipelines that a member announces: 256 KiB with the longest names.
 const USED_MODELS_MAX: usize = 2048;
-
-/// Restricts a version to members that know pipelines and WebAssembly.
-pub fn restrict_to_new_formats(copy: &mut ModelCopy) {
-    if !has_new_format(copy) {
-        copy.place.push_str(if copy.place.is_empty() { "" } else { "," });
-        copy.place.push_str(FORMAT_LABEL);
-    }
-}
-
-pub(crate) fn has_new_format(copy: &ModelCopy) -> bool {
-    copy.place.ends_with(FORMAT_LABEL)
-}
 
 /// Returns the pipelines that fit in a member's announcement, in a stable order.
 #[must_use]
@@ -141,39 +122,8 @@ fn unplaced_message(pipeline: &ModelCopy, models: &[&ModelCopy], machines: &[Mac
 
 /// Describes the labels that a version's settings require, if any.
 pub(crate) fn labels(copy: &ModelCopy) -> Option<String> {
-    let place = copy.place.trim_end_matches(FORMAT_LABEL).trim_end_matches(',');
+    let place = crate::migrate::stated_place(&copy.place);
     (!place.is_empty()).then(|| format!("{} needs {place}", copy.name))
-}
-
-/// Returns warnings about members of earlier releases, which do not get models in the new formats. Among the machines
-/// that have such a model, the one with the lowest id reports it.
-#[must_use]
-pub fn release_warnings(
-    own: Machine<'_>,
-    others: &[Machine<'_>],
-    name_of: &dyn Fn(NodeId) -> String,
-) -> Vec<Diagnostic> {
-    let earlier = others.iter().filter(|machine| machine.shared.desired.is_none());
-    let earlier: Vec<_> = earlier.map(|machine| name_of(machine.node)).collect();
-    if earlier.is_empty() {
-        return Vec::new();
-    }
-    let is_restricted = |copy: &&ModelCopy| copy.serves && has_new_format(copy);
-    let lower = others.iter().filter(|machine| machine.node < own.node);
-    let reported: BTreeSet<_> = lower
-        .flat_map(|machine| &machine.shared.copies)
-        .filter(is_restricted)
-        .map(|copy| &copy.name)
-        .collect();
-    let names: BTreeSet<_> = own.shared.copies.iter().filter(is_restricted).map(|copy| &copy.name).collect();
-    let warning = |name: &&ModelName| {
-        let message = format!(
-            "{name} is not copied to {}: pipelines and WebAssembly models need an upgrade there",
-            earlier.join(", ")
-        );
-        diagnostic(Severity::Warning, name, message)
-    };
-    names.difference(&reported).map(warning).collect()
 }
 
 pub(crate) fn diagnostic(severity: Severity, name: &ModelName, message: String) -> Diagnostic {

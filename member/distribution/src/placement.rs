@@ -10,7 +10,7 @@ use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels, versions::has_la
 
 use crate::{
     fetch::mix_bits,
-    pipelines::{has_new_format, is_excluded, models_of, reference_replica, step_replicas, uses_of},
+    pipelines::{is_excluded, models_of, reference_replica, step_replicas, uses_of},
 };
 
 /// A candidate for a replica.
@@ -39,8 +39,6 @@ pub enum Placement {
     OtherLabels,
     /// The version is a pipeline, and the machine lacks the labels that a step's model requires.
     OtherStepLabels,
-    /// The machine runs a release that cannot load the model's format.
-    EarlierRelease,
     /// The machine has too little memory for the model.
     NoMemory,
 }
@@ -60,7 +58,6 @@ impl Placement {
             Self::Chosen => "it was chosen to hold a replica",
             Self::ForPipeline => "a pipeline there uses it",
             Self::OtherStepLabels => "its labels do not match the settings of a step's model",
-            Self::EarlierRelease => "its release runs neither pipelines nor WebAssembly",
             Self::NotNeeded => "enough other machines have it",
             Self::OtherFile => "a person put another file there under this version",
             Self::OtherLabels => "its labels do not match the model's settings",
@@ -85,8 +82,6 @@ pub fn place(copy: &ModelCopy, machines: &[Machine<'_>]) -> BTreeMap<NodeId, Pla
         if let Some(by_hand) = here.clone().find(|own| own.by_hand) {
             let is_same_content = by_hand.manifest == copy.manifest;
             places.insert(*node, if is_same_content { Placement::ByHand } else { Placement::OtherFile });
-        } else if has_new_format(copy) && shared.desired.is_none() {
-            places.insert(*node, Placement::EarlierRelease);
         } else if !has_labels(&shared.labels, &copy.place) {
             places.insert(*node, Placement::OtherLabels);
         } else if steps.iter().any(|(_, model)| is_excluded(shared, model)) {

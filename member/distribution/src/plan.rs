@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use lineside_wire::{
-    ContentHash, Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, Severity, SharedModels,
-    SharedPipeline, VersionState, versions::has_labels,
+    Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, Severity, SharedModels, SharedPipeline,
+    VersionState, versions::has_labels,
 };
 
 use crate::{
     DesiredState, KnownModels, Machine, Placement,
-    legacy::is_restored,
+    migrate::is_restored,
     pipelines::{self, is_awaited, is_pinned, models_of},
     place,
     placement::memory_besides,
@@ -107,8 +107,6 @@ pub fn plan(own: Own<'_>, members: &[ListedMember<'_>]) -> Plan {
         memory_bytes: own.memory_bytes,
         pipelines: own.pipelines.to_vec(),
         idle: own.idle.clone(),
-        // Placement only checks that a digest is present. Earlier releases have none.
-        desired: Some(ContentHash::from_bytes([0; 32])),
         ..SharedModels::default()
     };
     let view = View::new(own, members, &shared);
@@ -316,14 +314,14 @@ impl Own<'_> {
     }
 }
 
-/// Whether a content was removed from the cluster: by the desired state, or by a member of an earlier release.
+/// Whether a content was removed from the cluster: by the desired state, or by a stored removal.
 #[must_use]
 pub fn is_removed(desired: &DesiredState, known: &KnownModels, copy: &ModelCopy) -> bool {
     let legacy = known.removal(&copy.name, copy.version, copy.manifest);
     let Some(entry) = desired.entry(&copy.name, copy.version) else { return legacy.is_some() };
     match entry.state {
         VersionState::Removed => true,
-        // Earlier releases represent a rollback as a removal, and propagate that.
+        // A stored removal may stand for this rollback.
         VersionState::RolledBack => false,
         // A machine that was offline must not bring back the content that the version had before its removal. An
         // operator's file may be newer than the removal, so the member that has it decides.
@@ -375,8 +373,8 @@ fn is_surplus(copy: &ModelCopy, own: NodeId, machines: &[Machine<'_>]) -> bool {
     first.is_some_and(&serves) && chosen.all(serves)
 }
 
-/// Chooses among several contents of a version when the desired state names none, as members of earlier releases do. It
-/// takes each origin's latest content, and among those the one whose version was introduced first. An operator can thus
+/// Chooses among several contents of a version when the desired state names none. It takes
+/// each origin's latest content, and among those the one whose version was introduced first. An operator can thus
 /// replace a file at its origin, and no push elsewhere displaces it.
 pub(crate) fn choose<'a>(copies: &[&'a ModelCopy]) -> Option<&'a ModelCopy> {
     let mut newest: BTreeMap<NodeId, &ModelCopy> = BTreeMap::new();

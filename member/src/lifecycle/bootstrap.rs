@@ -158,7 +158,7 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
         ));
     }
     tracing::info!(%role, addresses = ?token.addresses(), "joining a cluster");
-    let issued = enrol(token, role, &config.name()).await.map_err(|failure| join_failure(&failure, role))?;
+    let issued = enrol(token, role, &config.name()).await.map_err(|failure| join_failure(&failure))?;
     let directory = data.join(IDENTITY_DIRECTORY);
     let spent = "free disk space or fix the directory, and create a new token (`lineside token create` on the CA host): this one is \
          used";
@@ -180,17 +180,15 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
     Ok(identity)
 }
 
-fn join_failure(failure: &EnrolFailure, role: Role) -> MemberError {
+fn join_failure(failure: &EnrolFailure) -> MemberError {
     let exit = match failure {
         EnrolFailure::NoAnswer { .. } => FailureKind::Unreachable,
         // Every start would fail alike, so a supervisor should not retry.
         EnrolFailure::Refused { fate: TokenFate::Spent, .. } => FailureKind::Config,
         EnrolFailure::Refused { .. } | EnrolFailure::Answer { .. } => FailureKind::Failed,
     };
-    // Each failure includes its own remedy. However, a 0.5.0 CA host does not admit a gateway with a node token.
-    let needs_role = matches!(exit, FailureKind::Config) && role == Role::Gateway;
-    let remedy = if needs_role { "run `lineside token create --role gateway` on that machine" } else { "" };
-    MemberError::new(exit, "this machine could not join the cluster", failure, remedy)
+    // Each failure includes its own remedy.
+    MemberError::new(exit, "this machine could not join the cluster", failure, "")
 }
 
 /// Records which CA issued the token. Best effort: the member works without the record.

@@ -83,9 +83,9 @@ impl Reloader {
             }
         }
         if let Some(node) = &self.node {
-            node.set_run_memory_max(self.in_force.run_memory_max.map(|size| size.0));
+            node.set_run_memory_max(self.in_force.config.node.run_memory_max.map(|size| size.0));
         }
-        self.addresses.set_relay(self.in_force.relay);
+        self.addresses.set_relay(self.in_force.config.member.relay);
         self.policy.put_in_force(&next.gateway);
         if next.log.level != current.log.level
             && let Some(log) = &self.log

@@ -2,15 +2,15 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_certs::Credentials;
 use lineside_member_control::{
     error::{FailureKind, MemberError, OrFail as _},
     pushed_settings::{SettingsStore, relay::fetch},
     roles::Roles,
 };
-use lineside_mesh::{Destination, Mesh, MeshConfig, Outbound};
-use lineside_wire::{Empty, MembersResult, NodeId, SettingsRevision, Standing, decode_part, method};
+use lineside_mesh::{Destination, Mesh, MeshConfig};
+use lineside_wire::SettingsRevision;
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -67,7 +67,7 @@ pub(crate) async fn prefetch(
     let limit = if is_joining { JOINING_TIMEOUT } else { RETURNING_TIMEOUT };
     let fetched = fetch_from_any(&credentials, &peers, limit).await;
     let is_synced = fetched.is_some();
-    fetched.into_iter().flatten().for_each(|revisions| store.receive(revisions));
+    fetched.into_iter().for_each(|revisions| store.receive(revisions));
     store.update_guard(is_synced).or_fail(
         FailureKind::Failed,
         format!("cannot write to {}", config.data_dir().display()),
@@ -81,15 +81,16 @@ pub(crate) async fn prefetch(
             "the settings changed during the start",
             "start it again",
         )?;
-        config.gateway.keys = loaded.base.config.gateway.keys;
+        config.gateway.keys = loaded.config.gateway.keys;
     }
     Ok(Prefetched { store, credentials, settings })
 }
 
-/// The revisions of each queried member.
-type Fetched = Vec<Vec<SettingsRevision>>;
-
-async fn fetch_from_any(credentials: &Credentials, peers: &[SocketAddr], limit: Duration) -> Option<Fetched> {
+async fn fetch_from_any(
+    credentials: &Credentials,
+    peers: &[SocketAddr],
+    limit: Duration,
+) -> Option<Vec<SettingsRevision>> {
     if peers.is_empty() {
         return None;
     }
@@ -97,8 +98,7 @@ async fn fetch_from_any(credentials: &Credentials, peers: &[SocketAddr], limit: 
     let guest = Arc::new(Guest(identity.cluster()));
     let mesh = Mesh::bind(MeshConfig::dialling(), credentials.clone(), guest.clone(), guest).ok()?;
     let first = async {
-        let mut attempts: FuturesUnordered<_> =
-            peers.iter().map(|peer| fetch_from(&mesh, *peer, identity.node())).collect();
+        let mut attempts: FuturesUnordered<_> = peers.iter().map(|peer| fetch_from(&mesh, *peer)).collect();
         loop {
             if let Some(fetched) = attempts.next().await? {
                 return Some(fetched);
@@ -110,24 +110,9 @@ async fn fetch_from_any(credentials: &Credentials, peers: &[SocketAddr], limit: 
     fetched
 }
 
-async fn fetch_from(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
+async fn fetch_from(mesh: &Mesh, address: SocketAddr) -> Option<Vec<SettingsRevision>> {
     let handshake = mesh.greet(address, None).await.ok()?;
     let peer = Destination { node: handshake.identity.node, address };
-    match handshake.greeting.member?.settings {
-        Some(state) if state.joining => None,
-        Some(_) => Some(vec![fetch(mesh, peer).await?]),
-        // A member of an earlier release has no revisions, but knows the members that may.
-        None => {
-            let reply = mesh.call(peer, Outbound::new(method::CLUSTER_MEMBERS, Empty {})).await.ok()?;
-            let rows = decode_part::<MembersResult>(&reply.result).ok()?.members;
-            let others = rows
-                .iter()
-                .filter(|row| row.node != own && row.state.parse().is_ok_and(Standing::is_present));
-            let fetches = others
-                .take(PEERS_MAX)
-                .map(|row| fetch(mesh, Destination { node: row.node, address: row.address }));
-            // All must respond, because any one may be the only member with revisions.
-            join_all(fetches).await.into_iter().collect()
-        }
-    }
+    handshake.greeting.member?.settings.filter(|state| !state.joining)?;
+    fetch(mesh, peer).await
 }

@@ -157,7 +157,7 @@ fn assemble(
     let Models { node, desired, distribution, check } =
         startup.open_models(library, shares, legacy_models)?;
     if let Some(node) = &node {
-        node.set_run_memory_max(settings.run_memory_max.map(|size| size.0));
+        node.set_run_memory_max(settings.config.node.run_memory_max.map(|size| size.0));
     }
     let (operators, orders) = OperatorRpc::new(options.drain.clone());
     let pushed = SettingsRpc::new(store, options.reload.clone(), options.drain.clone());
@@ -172,7 +172,7 @@ fn assemble(
     ));
     drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
-    own.book().set_relay(settings.relay);
+    own.book().set_relay(settings.config.member.relay);
     drop(moved);
     let sockets = startup.bind(&service, own.book())?;
     if let Some(gateway) = &sockets.gateway {

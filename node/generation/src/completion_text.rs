@@ -23,7 +23,7 @@ pub(super) struct CompletionText {
     /// Present if tools may be called. It never sees reasoning, since a call that the model only considers must not
     /// count.
     tool_calls: Option<ToolCallParser>,
-    /// Whether the prompt continues a message after which an older release would begin a new one.
+    /// Whether the prompt continues a final assistant message.
     is_prefilled: bool,
     tokens: usize,
     reasoning_tokens: usize,

@@ -58,7 +58,7 @@ pub struct ResumePoint {
     pub tokens: Vec<u32>,
     /// The bytes of text that the caller has received. The last tokens' text may have been held back.
     pub text_bytes: usize,
-    /// Whether the generating node parsed the tokens differently from an older release. See [`GenerationStart`].
+    /// Whether the generating node separated the reasoning or continued a message. See [`GenerationStart`].
     pub is_revised: bool,
 }
 
@@ -67,8 +67,8 @@ pub struct ResumePoint {
 pub struct GenerationStart {
     /// The parts that were dropped from the prompt.
     pub dropped: Dropped,
-    /// Whether an older release may parse the same tokens differently: it does not separate reasoning, and begins a new
-    /// message after a final assistant message.
+    /// Whether the generation separates the reasoning, or continues a final assistant message. Its tokens then parse
+    /// differently.
     pub is_revised: bool,
 }
 

@@ -74,8 +74,8 @@ impl Export {
     }
 
     /// Like [`Self::find`], for the version at `version_path` in a repository. Also returns `None` for a numbered
-    /// directory with `model.onnx`: all of its files belong to the model, because released members hash and sign them
-    /// all.
+    /// directory with `model.onnx`: all of its files belong to the model, because its stored hashes and signatures
+    /// cover them all.
     pub(crate) fn of_version(root: &Path, version_path: &Path) -> Result<Option<Self>, String> {
         let folder = root.join(version_path);
         let is_numbered = version_path.components().count() > 1;

@@ -35,7 +35,6 @@
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 
-mod compat;
 pub mod digest;
 mod export;
 pub mod foreign;

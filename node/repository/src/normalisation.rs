@@ -23,7 +23,7 @@ pub struct PixelScale {
 }
 
 impl PixelScale {
-    /// What releases up to 0.7.0 assumed.
+    /// The scale of a legacy model.
     pub const LEGACY: Self = Self { factor: 1.0 / 255.0, origin: "an earlier release" };
 }
 

@@ -30,8 +30,6 @@ use self::{
     external::External,
     reader::{Reader, WalkError},
 };
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use crate::compat::scan;
 pub use crate::graph::{
     activation::FinalActivation,
     outputs::{Classes, OutputFacts},

@@ -42,7 +42,7 @@ const SMALL_RUN_BYTES: u64 = 4 * MIB;
 /// Smaller blocks are exempt too. Operators allocate them inside parallel loops, which an error cannot leave safely.
 const SMALL_BLOCK_BYTES: u64 = 64 << 10;
 
-/// The prefixes of the error messages. [`RunError`] cannot gain a variant, and its text is also exchanged with isolated
+/// The prefixes of the error messages. The text of a [`RunError`] is also exchanged with isolated
 /// processes.
 const TOO_LARGE: &str = "it needs more memory than one run may take";
 pub const CONTENDED: &str = "other runs hold the node's memory (node.run_memory_max)";

@@ -1,7 +1,7 @@
 //! Tests of cache keys and of the size limit.
 
 use lineside_node_repository::settings::Span;
-use lineside_wire::{Datatype, Parameters, Task};
+use lineside_wire::{Datatype, Task};
 use proptest::prelude::*;
 
 use super::*;
@@ -11,15 +11,7 @@ fn cache(bytes_max: u64) -> ResponseCache {
 }
 
 fn params() -> InferParams {
-    InferParams {
-        model: "camera".parse().unwrap(),
-        version: None,
-        inputs: Vec::new(),
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task: None,
-        classification: Default::default(),
-    }
+    InferParams::new("camera".parse().unwrap())
 }
 
 fn tensor(name: &str, bytes: &[u8]) -> Tensor {

@@ -36,7 +36,7 @@ impl Capabilities {
     }
 
     fn new(tasks: &[Task], engine: &EngineInfo) -> Self {
-        // Released members and shortened lists name no sections: each task then has the section of its own name.
+        // A shortened list names no sections: each task then has the section of its own name.
         let sections: Vec<_> = match &engine.tasks[..] {
             [] => tasks.iter().map(|task| task.as_str()).collect(),
             listed => listed.iter().map(|task| task.section.as_str()).collect(),
@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn another_kind_on_the_same_route_is_a_lost_task() {
-        let [released, images, table] =
+        let [shortened, images, table] =
             [None, Some(TaskInfo::PREDICT), Some(TaskInfo::TABLE)].map(predicting);
-        assert_eq!(images.lost_since(&released), None);
-        assert_eq!(table.lost_since(&released).as_deref(), Some("predict"));
+        assert_eq!(images.lost_since(&shortened), None);
+        assert_eq!(table.lost_since(&shortened).as_deref(), Some("predict"));
         assert_eq!(Capabilities::default().lost_since(&table).as_deref(), Some("table"));
     }
 }

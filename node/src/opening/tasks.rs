@@ -40,7 +40,7 @@ impl ScannedVersion<'_> {
         let append_command = |toml: &str| self.append_command(toml);
         let model =
             TaskModel { signature, folder: &folder, graph: self.graph, append_command: &append_command };
-        guarded(|| Tasks::open_analyzed(self.settings, model, analysis, session))?
+        guarded(|| Tasks::open(self.settings, model, analysis, session))?
             .map_err(|error| self.source.tell(&error))
     }
 

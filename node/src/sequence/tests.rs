@@ -106,13 +106,8 @@ impl Fixture {
         let context = CallContext { session: request.id.map(str::to_owned), ..CallContext::default() };
         let flags = request.flags.into_iter().map(|(name, value)| (name.to_owned(), Parameter::Bool(value)));
         let params = InferParams {
-            model: "counter".parse().unwrap(),
-            version: None,
-            inputs: Vec::new(),
-            outputs: Vec::new(),
             parameters: flags.collect::<Parameters>(),
-            task: None,
-            classification: Default::default(),
+            ..InferParams::new("counter".parse().unwrap())
         };
         let mut given: Vec<_> = request.brings.into_iter().collect();
         given.push(numbers("x", &[0.0]));

@@ -14,7 +14,7 @@ use lineside_node_repository::digest::Sha256;
 use lineside_node_tasks::Run;
 use lineside_wire::{
     Empty, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, PayloadBuilder, TokenLogprob,
-    decode_part, line::YieldedItem,
+    decode_part,
 };
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -114,8 +114,8 @@ fn begin(
     generator.generate_counted(request, load.clone())
 }
 
-/// Hashes all files that determine the generated text. Older releases know only the unsalted hash, so they neither
-/// resume a generation that they would read differently, nor have theirs resumed as one.
+/// Hashes all files that determine the generated text. The salt keeps a generation from being resumed in a mode that
+/// parses its tokens differently.
 fn files(model: &Model, is_revised: bool) -> String {
     let beside = model.generator.as_ref().map_or("", |generator| &generator.info().files);
     let salt = if is_revised { "revision 1" } else { "" };
@@ -221,10 +221,17 @@ impl GenerationStream {
             completion_tokens: count(usage.completion_tokens),
         };
         let reasoning_tokens = count(reasoning_tokens);
-        let item = GeneratedItem { text, reasoning, reasoning_tokens, tool_calls, end: Some(end), ..blank };
-        if self.node_state.upgrade().is_some_and(|node| node.texts.line().was_reserved_since(self.arrived)) {
-            return self.send_item(&YieldedItem::new(&item), reply).await;
-        }
+        let yielded_to_line =
+            self.node_state.upgrade().is_some_and(|node| node.texts.line().was_reserved_since(self.arrived));
+        let item = GeneratedItem {
+            text,
+            reasoning,
+            reasoning_tokens,
+            tool_calls,
+            end: Some(end),
+            yielded_to_line,
+            ..blank
+        };
         self.send_item(&item, reply).await
     }
 

@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use lineside_mesh::{Incoming, Served};
 use lineside_node_repository::VersionId;
-use lineside_wire::{
-    Fault, FaultCode, InferParams, ModelName, ModelVersion, client_share::ClientParams, decode_part,
-    line::LineParams,
-};
+use lineside_wire::{Fault, FaultCode, InferParams, ModelName, ModelVersion, decode_part};
 
 use crate::model::Model;
 
@@ -16,20 +13,20 @@ use super::{ModelCall, NodeState, draining};
 impl NodeState {
     /// Serves an inference. `load_time` is how long it has waited for its model to be loaded.
     pub(crate) fn infer(&self, mut call: Incoming, load_time: Duration) {
-        // Any client can set the line priority marker, even through a gateway of an earlier release.
-        if call.context.is_line() && !(call.peer.role.is_member() && LineParams::is_in(&call.params)) {
+        // Any client can set the line priority marker.
+        if call.context.is_line() && !call.peer.role.is_member() {
             call.context.affinity = None;
         }
         // A client that calls a node directly is the same owner as at a gateway.
         if call.context.session.is_some() && !call.peer.role.is_member() {
             call.context.session_owner = call.peer.node.as_bytes().to_vec();
         }
-        let (params, client) = match self.check_accepting().and_then(|()| decode_part(&call.params)) {
-            Ok(params) => ClientParams::into_parts(params),
+        let params: InferParams = match self.check_accepting().and_then(|()| decode_part(&call.params)) {
+            Ok(params) => params,
             Err(fault) => return self.reject(call.reply, &fault),
         };
         // A program could otherwise claim a share for each of its calls.
-        let client = if call.peer.role.is_member() { client } else { 0 };
+        let client = if call.peer.role.is_member() { params.client } else { 0 };
         match self.find(&params) {
             Ok(model) => {
                 let mut call = ModelCall::from(call);

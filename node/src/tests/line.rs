@@ -5,10 +5,7 @@ use std::sync::Arc;
 use lineside_mesh::Outbound;
 use lineside_node_runtime::line::LineGate;
 use lineside_testing::eventually;
-use lineside_wire::{
-    CallContext, Datatype, FaultCode, Parameter, Role,
-    line::{LineParams, YIELDED_PARAMETER},
-};
+use lineside_wire::{CallContext, Datatype, FaultCode, Parameter, Role, line::YIELDED_PARAMETER};
 use tokio::task::JoinSet;
 
 use super::{
@@ -45,7 +42,13 @@ impl Fixture {
         self.calls.spawn(async move {
             let reply = if has_member {
                 let Outbound { method, context, params, payload } = call;
-                node.call(Outbound { method, context, params: LineParams::new(&params), payload }).await
+                node.call(Outbound {
+                    method,
+                    context,
+                    params: lineside_wire::InferParams { line: true, ..params },
+                    payload,
+                })
+                .await
             } else {
                 node.call(call).await
             };
@@ -138,14 +141,12 @@ async fn a_paused_request_frees_the_session_that_the_next_step_of_a_part_needs()
 }
 
 #[tokio::test]
-async fn only_a_member_of_this_release_can_ask_for_it() {
+async fn only_a_member_can_ask_for_it() {
     let line = Some(CallContext::LINE);
     for (role, affinity, has_member, is_granted) in [
         (Role::Gateway, line, true, true),
         (Role::Client, line, true, false),
         (Role::Admin, line, true, false),
-        // A client's call, as a gateway of an earlier release passes it on.
-        (Role::Gateway, line, false, false),
         (Role::Gateway, None, false, false),
     ] {
         let workshop = Workshop::with(&[("press/1/model.onnx", "hold")]);

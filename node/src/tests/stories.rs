@@ -373,7 +373,7 @@ async fn cluster_models_are_accepted_by_value_and_by_reference() {
     let withheld = vec![WithheldVersion { name, version: ModelVersion(1), reason }];
     let is_served = || fixture.node.models().iter().any(|model| model.state == ModelState::Ready);
     assert!(is_served());
-    fixture.node.set_cluster_models(ClusterModels { withheld, ..ClusterModels::default() });
+    fixture.node.set_cluster_models(&ClusterModels { withheld, ..ClusterModels::default() });
     eventually("the version is withheld", async || !is_served()).await;
 
     let empty = &ClusterModels::default();

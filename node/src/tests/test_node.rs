@@ -16,9 +16,9 @@ use lineside_node_runtime::backend::Backend;
 use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     CallContext, Datatype, Empty, Fault, InferParams, InferResult, ModelInfo, ModelParams, ModelState,
-    ModelStatistics, ModelVersion, ModelsResult, NodeId, Parameter, Parameters, Role, RunReport,
-    StatisticsParams, StatisticsResult, Task, Tensor, bytes_elements, bytes_tensor, decode_part,
-    join_tensors, method, split_tensors, wall_clock,
+    ModelStatistics, ModelVersion, ModelsResult, NodeId, Parameter, Role, RunReport, StatisticsParams,
+    StatisticsResult, Task, Tensor, bytes_elements, bytes_tensor, decode_part, join_tensors, method,
+    split_tensors, wall_clock,
 };
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
@@ -236,15 +236,7 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn of(model: &str) -> Self {
-        let params = InferParams {
-            model: model.parse().unwrap(),
-            version: None,
-            inputs: Vec::new(),
-            outputs: Vec::new(),
-            parameters: Parameters::new(),
-            task: None,
-            classification: Default::default(),
-        };
+        let params = InferParams::new(model.parse().unwrap());
         Self { params, tensors: Vec::new(), context: CallContext::default() }.within(REQUEST_TIMEOUT)
     }
 

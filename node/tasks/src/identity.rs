@@ -1,7 +1,7 @@
 //! The text that identifies a model's settings among members: what one decides about a canary holds for all that have
 //! the same files and the same text.
 //!
-//! Released members hash it too, and keep the hash on disk. So its form is frozen in `identity.txt`, with their keys,
+//! Members keep its hash on disk. So its form is frozen in `identity.txt`, with its keys,
 //! defaults and comments, and it holds what `model.toml` says rather than what a release makes of the other files.
 
 use std::fmt::Write as _;
@@ -15,14 +15,14 @@ use crate::kind::LoadedTask;
 
 const TEMPLATE: &str = include_str!("identity.txt");
 
-/// The keys that released members take from the metadata of an Ultralytics export.
+/// The keys that the identity takes from the metadata of an Ultralytics export.
 const EXPORTED: [&str; 4] = ["size", "resize", "labels", "boxes"];
 
 /// Returns the identity of the settings that `tasks` were loaded with.
-pub(crate) fn text(settings: &Settings, tasks: &[LoadedTask], is_released_export: bool) -> String {
+pub(crate) fn text(settings: &Settings, tasks: &[LoadedTask], is_known_export: bool) -> String {
     let mut sections = effective::sections(settings);
     for task in tasks {
-        let is_export = is_released_export && task.section == lineside_wire::TaskInfo::PREDICT;
+        let is_export = is_known_export && task.section == lineside_wire::TaskInfo::PREDICT;
         if settings.tasks.contains_key(task.section) || is_export {
             sections.extend(task.sections.iter().map(|section| as_written(task, section, is_export)));
         }
@@ -42,8 +42,8 @@ fn as_written(task: &LoadedTask, section: &Section, is_export: bool) -> Section 
     section
 }
 
-/// Whether released members find an image task in a graph's metadata.
-pub(crate) fn is_released_export(metadata: &std::collections::BTreeMap<String, String>) -> bool {
+/// Whether a graph's metadata is that of an export whose keys are part of the identity.
+pub(crate) fn is_known_export(metadata: &std::collections::BTreeMap<String, String>) -> bool {
     let get = |key: &str| metadata.get(key).map_or("", String::as_str);
     let is_known = match get("task") {
         "" => metadata.contains_key("stride"),

@@ -50,7 +50,7 @@ impl Tasks {
     ///
     /// # Errors
     /// A task that the settings name does not fit the model.
-    pub fn open_analyzed(
+    pub fn open(
         settings: &Settings,
         model: TaskModel<'_>,
         analysis: &GraphAnalysis,

@@ -31,7 +31,6 @@ pub mod check;
 mod class_labels;
 mod classes;
 mod classify;
-mod compat;
 mod context;
 mod embed;
 mod error;

@@ -35,7 +35,7 @@ pub struct Tasks {
     /// Why it has no task, and what changes that; empty where there is nothing to say.
     pub(crate) rejection: String,
     /// See [`Self::identity`].
-    pub(crate) is_released_export: bool,
+    pub(crate) is_known_export: bool,
     /// See [`Self::with_batch_size`].
     batch_size: u64,
     /// See [`Self::with_independent_rows`].
@@ -75,14 +75,14 @@ impl Tasks {
         let has_rows = !is_unbatched && tensors.all(|spec| spec.shape.first().is_some_and(|dim| *dim < 0));
         let load = |kind: &Kind| Some((kind.load)(settings.tasks.get(kind.section.name)?, fit));
         let loaded = KINDS.iter().filter_map(load).collect::<Result<_, _>>()?;
-        let is_released_export = identity::is_released_export(&graph.metadata);
+        let is_known_export = identity::is_known_export(&graph.metadata);
         Ok(Self {
             loaded,
             limits,
             labels,
             has_rows,
             rejection: String::new(),
-            is_released_export,
+            is_known_export,
             batch_size: 1,
             has_independent_rows: !graph.is_dynamically_quantized
                 || settings.batching.mode == BatchingMode::On,
@@ -126,7 +126,7 @@ impl Tasks {
 
     /// Returns the identity of the settings that these tasks were opened with.
     pub fn identity(&self, settings: &Settings) -> String {
-        identity::text(settings, &self.loaded, self.is_released_export)
+        identity::text(settings, &self.loaded, self.is_known_export)
     }
 
     /// The warnings of [`Self::probe`] that say why the model passes no part. They need no session.

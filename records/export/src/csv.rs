@@ -3,7 +3,7 @@
 //! Quotes do not stop a spreadsheet from running `=1+1`, or from reading `007` as 7 and `1-2` as a date. So such a
 //! text gets a leading apostrophe.
 
-use lineside_records::{InspectionRecord, Record};
+use lineside_records::Record;
 use lineside_util::text::one_line;
 use time::UtcDateTime;
 
@@ -79,7 +79,7 @@ pub fn header_with(more: &[&str], separator: Separator) -> String {
 
 /// One line. `verdict` and `label` are those of the correction, if there is one.
 #[must_use]
-pub fn row(record: &InspectionRecord, separator: Separator) -> String {
+pub fn row(record: &Record, separator: Separator) -> String {
     let list =
         |field| record.prediction.iter().filter_map(move |prediction| prediction[field].as_array()).flatten();
     let reasons: Vec<_> = list("reasons").filter_map(|reason| reason.as_str()).collect();
@@ -89,7 +89,7 @@ pub fn row(record: &InspectionRecord, separator: Separator) -> String {
     let [provider, precision] =
         [&record.provider, &record.precision].map(|text| text.as_deref().unwrap_or_default());
     let steps = steps.collect::<Vec<_>>().join(" ");
-    let client = record.details.client.as_ref().map(ToString::to_string).unwrap_or_default();
+    let client = record.client.as_ref().map(ToString::to_string).unwrap_or_default();
     row_with(record, &[&reasons.join(". "), &steps, &recipe, provider, precision, &client], separator)
 }
 
@@ -207,8 +207,8 @@ mod tests {
         let record = record(json!({"score": 0.8, "recipe": 3, "provider": "cpu", "prediction": prediction}));
         let client =
             serde_json::from_value(json!({"name": "=mes", "id": "1a", "address": "10.0.0.8"})).unwrap();
-        let mut record = InspectionRecord::from(record);
-        record.details.client = client;
+        let mut record = record;
+        record.client = client;
         let file = header(Separator::Semicolon) + &row(&record, Separator::Semicolon);
         let cells = ::csv::ReaderBuilder::new()
             .delimiter(b';')

@@ -11,9 +11,7 @@ use std::{
 use rusqlite::{Connection, OptionalExtension as _, params};
 
 use super::{DatabaseError, OpenError, Row, connect_to_read, signed, unsigned};
-use crate::{
-    Filter, InspectionRecord, Member, RecordId, RecordPage, Search, Series, SeriesQuery, Verdict, in_scope,
-};
+use crate::{Filter, Member, Record, RecordId, RecordPage, Search, Series, SeriesQuery, Verdict, in_scope};
 
 /// A page ends once its rows have this size, so that it fits a message between members.
 const PAGE_BYTES_MAX: usize = 2 << 20;
@@ -47,7 +45,7 @@ impl Reader {
         Ok(Self { db: connect_to_read(directory).map_err(|error| OpenError::of(directory, &error))?, member })
     }
 
-    pub(crate) fn get(&self, id: &RecordId) -> Result<Option<InspectionRecord>, DatabaseError> {
+    pub(crate) fn get(&self, id: &RecordId) -> Result<Option<Record>, DatabaseError> {
         Ok(Row::load(&self.db, id)?.map(|(row, _)| row.into_record(&self.member)).transpose()?)
     }
 

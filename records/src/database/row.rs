@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{signed, unsigned};
 use crate::{
-    Correction, Details, Durations, Failure, ImageInfo, InspectionRecord, Label, Member, NoImage, Record,
-    RecordId, Verdict, prediction, queue::Entry,
+    Correction, Durations, Failure, ImageInfo, Label, Member, NoImage, Record, RecordId, Verdict, prediction,
+    queue::Entry,
 };
 
 #[derive(Debug)]
@@ -53,13 +53,27 @@ pub(crate) struct Body {
     pub(crate) no_image: Option<NoImage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) correction: Option<Correction>,
-    #[serde(default, skip_serializing_if = "Details::is_default")]
+    #[serde(default, skip_serializing_if = "Details::is_empty")]
     details: Details,
+}
+
+/// The later fields of a row. Those that this release does not know outlast a correction.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Details {
+    client: Option<lineside_wire::RequestClient>,
+    #[serde(flatten)]
+    unknown: serde_json::Map<String, serde_json::Value>,
+}
+
+impl Details {
+    fn is_empty(&self) -> bool {
+        self.client.is_none() && self.unknown.is_empty()
+    }
 }
 
 impl Row {
     pub(crate) fn new(sequence: u64, entry: Entry) -> Self {
-        let Entry { record, details, no_image } = entry;
+        let Entry { record, no_image } = entry;
         let (json, summary) = record.prediction.map(|found| (found.json, found.summary)).unzip();
         let summary = summary.unwrap_or_default();
         let prediction = json.as_deref().and_then(prediction::kept).map(str::to_owned);
@@ -83,7 +97,7 @@ impl Row {
             image: record.image.as_deref().map(ImageInfo::of),
             no_image,
             correction: None,
-            details,
+            details: Details { client: record.client, ..Details::default() },
         };
         Self { sequence, time_ms: record.time_ms, body, prediction }
     }
@@ -100,9 +114,9 @@ impl Row {
         db.prepare_cached(sql)?.query_row((signed(sequence), signed(time_ms)), read).optional()
     }
 
-    pub(super) fn into_record(self, member: &Member) -> rusqlite::Result<InspectionRecord> {
+    pub(super) fn into_record(self, member: &Member) -> rusqlite::Result<Record> {
         let Self { sequence, time_ms, body, prediction } = self;
-        let base = Record {
+        Ok(Record {
             id: RecordId { time_ms, sequence, member: member.id.clone() },
             time_ms,
             member: member.name.clone(),
@@ -126,8 +140,9 @@ impl Row {
             image_buffered: false,
             no_image: body.no_image,
             correction: body.correction,
-        };
-        Ok(InspectionRecord { base, details: body.details })
+            client: body.details.client,
+            unknown: body.details.unknown,
+        })
     }
 }
 

@@ -6,8 +6,8 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
 use super::{Body, DatabaseError, OpenError, Row, connect, row::to_json, signed, unsigned};
 use crate::{
-    Correction, ImageInfo, InspectionRecord, Member, NoImage, RecordId, images::size_on_disk,
-    retention::Reading, series::SPANS_MS,
+    Correction, ImageInfo, Member, NoImage, Record, RecordId, images::size_on_disk, retention::Reading,
+    series::SPANS_MS,
 };
 
 /// Free pages are given back beyond this size. Less is soon used again.
@@ -128,11 +128,7 @@ impl Database {
     }
 
     /// `None` if there is no such record.
-    pub(crate) fn get(
-        &self,
-        id: &RecordId,
-        member: &Member,
-    ) -> Result<Option<InspectionRecord>, DatabaseError> {
+    pub(crate) fn get(&self, id: &RecordId, member: &Member) -> Result<Option<Record>, DatabaseError> {
         Ok(Row::load(&self.db, id)?.map(|(row, _)| row.into_record(member)).transpose()?)
     }
 
@@ -143,7 +139,7 @@ impl Database {
         correction: Option<Correction>,
         image: Option<ImageInfo>,
         member: &Member,
-    ) -> Result<Option<InspectionRecord>, DatabaseError> {
+    ) -> Result<Option<Record>, DatabaseError> {
         let transaction = self.db.transaction_with_behavior(TransactionBehavior::Immediate)?;
         let Some((mut row, _)) = Row::load(&transaction, id)? else { return Ok(None) };
         row.body.correction = correction;

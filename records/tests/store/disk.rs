@@ -8,7 +8,7 @@ use std::{
 };
 
 use lineside_disk::Space;
-use lineside_records::{Details, NewRecord, NoImage, Record, Settings, Verdict};
+use lineside_records::{NewRecord, NoImage, Record, Settings, Verdict};
 use lineside_testing::eventually;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -21,14 +21,14 @@ const CHILD: &str = "RECORDS_TEST_DIRECTORY";
 async fn stalled_writer_blocks_no_caller_and_keeps_every_row() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path(), &Settings::default());
-    store.submit_with(bad_part(0, 0), Details::default());
+    store.submit(bad_part(0, 0));
     store.flush().await;
     let other_program = sql(directory.path(), "BEGIN IMMEDIATE");
-    store.submit_with(bad_part(1, 100), Details::default());
+    store.submit(bad_part(1, 100));
     eventually("the image is written", async || files(&directory.path().join("images")).len() == 1).await;
 
     for (part, bytes) in [(2, 1 << 20), (3, 64 << 20), (4, 0)] {
-        store.submit_with(bad_part(part, bytes), Details::default());
+        store.submit(bad_part(part, bytes));
     }
     assert_eq!(all(&store).await.len(), 1);
     let health = store.health();
@@ -52,12 +52,12 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
     let (directory, ballast) = (Path::new(&disk).join("records"), Path::new(&disk).join("ballast"));
     let store = open(&directory, &Settings::default());
     for part in 0..19 {
-        store.submit_with(bad_part(part, 100_000), Details::default());
+        store.submit(bad_part(part, 100_000));
     }
     store.flush().await;
     // Not even all stored images together have this one's size.
     leave_free(&ballast, 2 << 20);
-    store.submit_with(bad_part(19, 3 << 20), Details::default());
+    store.submit(bad_part(19, 3 << 20));
     store.flush().await;
     let reasons: Vec<_> = all(&store).await.iter().map(|record| record.no_image).collect();
     assert_eq!(reasons, [[Some(NoImage::DiskFull)].as_slice(), &[None; 19]].concat());
@@ -65,7 +65,7 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
 
     leave_free(&ballast, 0);
     for part in 20..5000 {
-        store.submit_with(bad_part(part, 0), Details::default());
+        store.submit(bad_part(part, 0));
     }
     store.flush().await;
     let health = store.health();
@@ -103,17 +103,18 @@ async fn stored_images_give_way_only_to_newer_records_and_in_order() {
             }
             3 if !before.is_empty() => {
                 let id = &before[random.random_range(0..before.len())].id;
-                store.set_correction(id, Some(correction(Verdict::Nok))).await.unwrap();
+                store.correct(id, Some(correction(Verdict::Nok))).await.unwrap();
             }
             _ => {
                 incoming = 4096 * random.random_range(1..400);
                 let verdict = [Verdict::Ok, Verdict::Nok][random.random_range(0..2)];
                 // The order is that of arrival, whatever the clock says.
                 let time_ms = random.random_range(1..1 << 40);
-                store.submit_with(
-                    NewRecord { verdict, time_ms, ..bad_part(before.len() as u64, incoming as usize) },
-                    Details::default(),
-                );
+                store.submit(NewRecord {
+                    verdict,
+                    time_ms,
+                    ..bad_part(before.len() as u64, incoming as usize)
+                });
             }
         }
         store.flush().await;
@@ -151,7 +152,7 @@ async fn deleting_stops_while_a_snapshot_holds_the_images() {
     let store = open(&directory, &Settings::default());
     let record = async |parts: std::ops::Range<u64>| {
         for part in parts {
-            store.submit_with(bad_part(part, 500_000), Details::default());
+            store.submit(bad_part(part, 500_000));
             store.flush().await;
         }
         store.retention().images_replaced
@@ -201,7 +202,7 @@ async fn killed_process_leaves_whole_images_and_no_orphans() {
         let store = open(Path::new(&directory), &settings);
         // However late they are killed, three children stay below the orphan 999.
         for part in 0..300 {
-            store.submit_with(bad_part(part, 200_000), Details::default());
+            store.submit(bad_part(part, 200_000));
             if part % 10 == 9 {
                 store.flush().await;
             }

@@ -61,8 +61,8 @@ pub(crate) async fn all(store: &Store) -> Vec<Record> {
     let mut search = Search { filter: Filter::default(), cursor: None, limit: 1000 };
     let mut records = Vec::new();
     loop {
-        let page = store.page(search.clone()).await.unwrap();
-        records.extend(page.records.into_iter().map(|record| record.base));
+        let page = store.search(search.clone()).await.unwrap();
+        records.extend(page.records.into_iter());
         let Some(next) = page.next else { return records };
         search.cursor = Some(next);
     }

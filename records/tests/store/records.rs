@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use lineside_records::{
-    Details, Durations, Failure, Filter, InspectionRecord, NewRecord, NoImage, PredictionJson, Search,
-    Settings, Store, StoreError, Verdict,
+    Durations, Failure, Filter, NewRecord, NoImage, PredictionJson, Record, Search, Settings, Store,
+    StoreError, Verdict,
 };
 use lineside_testing::eventually;
 use serde_json::json;
@@ -20,26 +20,23 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
     let mut parsed = PredictionJson::parse(prediction.to_string().into()).unwrap();
     parsed.summary.execution =
         serde_json::from_value(json!({"provider": "openvino", "precision": "bf16"})).unwrap();
-    store.submit_with(
-        NewRecord {
-            time_ms: 0x019b_5f2c_3a10,
-            station: Some("press-1".to_owned()),
-            version: Some("2".to_owned()),
-            prediction: Some(parsed),
-            durations: Durations { total_ms: 41.5, inference_ms: Some(8.0), image_wait_ms: None },
-            request_id: Some("r1".to_owned()),
-            recipe: Some(2),
-            recipe_revision: Some("9f3c01ab".to_owned()),
-            ..bad_part(4711, 5000)
-        },
-        Details::default(),
-    );
+    store.submit(NewRecord {
+        time_ms: 0x019b_5f2c_3a10,
+        station: Some("press-1".to_owned()),
+        version: Some("2".to_owned()),
+        prediction: Some(parsed),
+        durations: Durations { total_ms: 41.5, inference_ms: Some(8.0), image_wait_ms: None },
+        request_id: Some("r1".to_owned()),
+        recipe: Some(2),
+        recipe_revision: Some("9f3c01ab".to_owned()),
+        ..bad_part(4711, 5000)
+    });
     store.close().await;
     store.close().await;
 
     let reopened = open(directory.path(), &Settings::default());
     let id = "019b5f2c3a100000000001-press".parse().unwrap();
-    assert_eq!(store.record(&id).await, Err(StoreError::Closed));
+    assert_eq!(store.get(&id).await, Err(StoreError::Closed));
     let (record, image) = reopened.image(&id).await.unwrap();
     assert_eq!(image, jpeg(4711, 5000));
     let expected = json!({
@@ -53,7 +50,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
     });
     assert_eq!(json!(record), expected);
     for other in ["019b5f2c3a100000000001-weld", "019b5f2c3a110000000001-press"] {
-        assert_eq!(reopened.record(&other.parse().unwrap()).await, Err(StoreError::NotFound));
+        assert_eq!(reopened.get(&other.parse().unwrap()).await, Err(StoreError::NotFound));
     }
 }
 
@@ -62,9 +59,9 @@ async fn records_appear_without_a_flush_and_say_why_they_have_no_image() {
     let directory = tempfile::tempdir().unwrap();
     let settings = Settings { ok_image_share: 0.0, bytes_max: 16 << 20, ..Settings::default() };
     let store = open(directory.path(), &settings);
-    store.submit_with(bad_part(1, 3 << 20), Details::default());
-    store.submit_with(NewRecord { verdict: Verdict::Ok, ..bad_part(2, 100) }, Details::default());
-    store.submit_with(bad_part(3, 0), Details::default());
+    store.submit(bad_part(1, 3 << 20));
+    store.submit(NewRecord { verdict: Verdict::Ok, ..bad_part(2, 100) });
+    store.submit(bad_part(3, 0));
     eventually("the records are written", async || store.health().records == 3).await;
 
     let records = all(&store).await;
@@ -81,10 +78,7 @@ async fn image_of_an_ok_part_waits_in_memory_and_a_correction_stores_it() {
     let store = open(directory.path(), &Settings::default());
     let submit = |number: u64| {
         let station = Some("press".to_owned());
-        store.submit_with(
-            NewRecord { verdict: Verdict::Ok, station, images_kept: 2, ..bad_part(number, 100) },
-            Details::default(),
-        );
+        store.submit(NewRecord { verdict: Verdict::Ok, station, images_kept: 2, ..bad_part(number, 100) });
     };
     (1..=4).for_each(submit);
     store.flush().await;
@@ -92,7 +86,7 @@ async fn image_of_an_ok_part_waits_in_memory_and_a_correction_stores_it() {
     // The first is sampled, and the second has been displaced.
     assert_eq!(Vec::from_iter(records.iter().map(|it| it.image_buffered)), [true, true, false, false]);
     assert_eq!(store.image(&records[0].id).await.unwrap().1, jpeg(4, 100));
-    store.set_correction(&records[1].id, Some(correction(Verdict::Nok))).await.unwrap();
+    store.correct(&records[1].id, Some(correction(Verdict::Nok))).await.unwrap();
 
     store.configure(&Settings { ok_image_share: 0.0, ..Settings::default() });
     submit(5);
@@ -108,46 +102,39 @@ async fn odd_values_cost_no_record() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path(), &Settings::default());
     let long = "'\0€".repeat(10_000);
-    store.submit_with(
-        NewRecord {
-            time_ms: u64::MAX,
-            part: Some(long.clone()),
-            station: Some(String::new()),
-            error: Some(Failure { code: long.clone(), message: long.clone() }),
-            durations: Durations {
-                total_ms: f64::NAN,
-                inference_ms: Some(f64::INFINITY),
-                image_wait_ms: None,
-            },
-            prediction: Some(PredictionJson { json: vec![0xff].into(), ..PredictionJson::default() }),
-            image: Some("<script>".into()),
-            ..NewRecord::default()
-        },
-        Details::default(),
-    );
+    store.submit(NewRecord {
+        time_ms: u64::MAX,
+        part: Some(long.clone()),
+        station: Some(String::new()),
+        error: Some(Failure { code: long.clone(), message: long.clone() }),
+        durations: Durations { total_ms: f64::NAN, inference_ms: Some(f64::INFINITY), image_wait_ms: None },
+        prediction: Some(PredictionJson { json: vec![0xff].into(), ..PredictionJson::default() }),
+        image: Some("<script>".into()),
+        ..NewRecord::default()
+    });
     store.flush().await;
     let record = all(&store).await.remove(0);
     assert_eq!((record.part.as_deref(), record.station), (Some(&long[..256]), None));
     assert!(record.prediction_omitted);
     assert_eq!(record.image.unwrap().media_type, "application/octet-stream");
     let filter = Filter { part: record.part, ..Filter::default() };
-    assert_eq!(store.page(Search { filter, cursor: None, limit: 1 }).await.unwrap().records.len(), 1);
+    assert_eq!(store.search(Search { filter, cursor: None, limit: 1 }).await.unwrap().records.len(), 1);
 }
 
 #[tokio::test]
 async fn correction_is_kept_beside_the_verdict_and_can_be_withdrawn() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path(), &Settings::default());
-    store.submit_with(bad_part(1, 100), Details::default());
+    store.submit(bad_part(1, 100));
     store.flush().await;
     let original = all(&store).await.remove(0);
 
-    let invalid = store.set_correction(&original.id, Some(correction(Verdict::Unsure))).await;
+    let invalid = store.correct(&original.id, Some(correction(Verdict::Unsure))).await;
     assert!(matches!(invalid, Err(StoreError::Invalid(_))));
-    let corrected = store.set_correction(&original.id, Some(correction(Verdict::Ok))).await.unwrap().base;
+    let corrected = store.correct(&original.id, Some(correction(Verdict::Ok))).await.unwrap();
     assert_eq!((corrected.verdict, &corrected.correction), (Verdict::Nok, &Some(correction(Verdict::Ok))));
     assert_eq!(all(&store).await, [corrected]);
-    store.set_correction(&original.id, None).await.unwrap();
+    store.correct(&original.id, None).await.unwrap();
     assert_eq!(all(&store).await, [original]);
 }
 
@@ -155,7 +142,7 @@ async fn correction_is_kept_beside_the_verdict_and_can_be_withdrawn() {
 async fn files_are_private() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&directory.path().join("records"), &Settings::default());
-    store.submit_with(bad_part(1, 100), Details::default());
+    store.submit(bad_part(1, 100));
     store.flush().await;
     let files = files(directory.path());
     assert_eq!(files.len(), 4, "the database, its two companions and the image: {files:?}");
@@ -179,7 +166,7 @@ async fn unusable_database_is_rejected_by_name_and_left_alone() {
         let directory = tempfile::tempdir().unwrap();
         let (store, file) =
             (open(directory.path(), &Settings::default()), directory.path().join("records.db"));
-        store.submit_with(bad_part(1, 100), Details::default());
+        store.submit(bad_part(1, 100));
         store.close().await;
         drop(sql(directory.path(), "PRAGMA wal_checkpoint(TRUNCATE)"));
         damage(&file, fs::read(&file).unwrap());
@@ -194,33 +181,21 @@ async fn unusable_database_is_rejected_by_name_and_left_alone() {
 }
 
 #[tokio::test]
-async fn details_survive_a_restart_a_correction_and_forwarding() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), &Settings::default());
-    store.submit_with(bad_part(1, 0), serde_json::from_value(json!({"of_a_later_release": [7]})).unwrap());
-    store.close().await;
-
-    let store = open(directory.path(), &Settings::default());
-    let id = all(&store).await.remove(0).id;
-    let mut expected = json!(store.set_correction(&id, Some(correction(Verdict::Ok))).await.unwrap().base);
-    expected["client"] = json!(null);
-    expected["of_a_later_release"] = json!([7]);
-    let record = store.record(&id).await.unwrap();
-    assert_eq!(json!(record), expected);
-    assert_eq!(serde_json::from_str::<InspectionRecord>(&expected.to_string()).unwrap(), record);
-}
-
-#[tokio::test]
-#[expect(deprecated, reason = "this tests the released views")]
-async fn released_functions_give_the_same_records() {
+async fn unknown_fields_survive_a_restart_a_correction_and_forwarding() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path(), &Settings::default());
     store.submit(bad_part(1, 0));
-    store.flush().await;
+    store.close().await;
+    drop(sql(
+        directory.path(),
+        r#"UPDATE records SET body = json_set(body, '$.details', json('{"later": [7]}'))"#,
+    ));
+
+    let store = open(directory.path(), &Settings::default());
     let id = all(&store).await.remove(0).id;
-    let corrected = store.correct(&id, Some(correction(Verdict::Ok))).await.unwrap();
-    assert_eq!(corrected.correction, Some(correction(Verdict::Ok)));
-    assert_eq!(store.get(&id).await.unwrap(), corrected);
-    let page = store.search(Search { filter: Filter::default(), cursor: None, limit: 5 }).await.unwrap();
-    assert_eq!(lineside_records::Page::merge([page], 5).records, [corrected]);
+    store.correct(&id, Some(correction(Verdict::Ok))).await.unwrap();
+    let record = store.get(&id).await.unwrap();
+    let expected = json!(record);
+    assert_eq!(expected["later"], json!([7]));
+    assert_eq!(serde_json::from_str::<Record>(&expected.to_string()).unwrap(), record);
 }

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use lineside_records::{
-    BYTES_MIN, Details, NewRecord, PredictionJson, Record, SeriesQuery, Settings, StoreError, Verdict,
+    BYTES_MIN, NewRecord, PredictionJson, Record, SeriesQuery, Settings, StoreError, Verdict,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
@@ -29,7 +29,7 @@ async fn images_leave_in_order_at_the_limit_and_every_row_stays() {
         let record =
             NewRecord { time_ms: now_ms - part, ..bad_part(part, random.random_range(1..2_000_000)) };
         let verdict = if part % 3 == 0 { Verdict::Ok } else { Verdict::Nok };
-        store.submit_with(NewRecord { verdict, ..record }, Details::default());
+        store.submit(NewRecord { verdict, ..record });
         store.flush().await;
         assert!(bytes_on_disk(directory.path()) <= BYTES_MIN);
         let after = all(&store).await;
@@ -41,7 +41,7 @@ async fn images_leave_in_order_at_the_limit_and_every_row_stays() {
             "{part}"
         );
         if part % 25 == 1 {
-            store.set_correction(&after[part as usize].id, Some(correction(Verdict::Ok))).await.unwrap();
+            store.correct(&after[part as usize].id, Some(correction(Verdict::Ok))).await.unwrap();
         }
         before = all(&store).await;
     }
@@ -57,8 +57,7 @@ async fn lower_limit_evicts_images_without_a_new_record() {
     let store = open(directory.path(), &Settings::default());
     let now_ms = now_ms();
     for part in 0..60 {
-        store
-            .submit_with(NewRecord { time_ms: now_ms - part, ..bad_part(part, 500_000) }, Details::default());
+        store.submit(NewRecord { time_ms: now_ms - part, ..bad_part(part, 500_000) });
     }
     store.flush().await;
     store.configure(&Settings { bytes_max: BYTES_MIN, ..Settings::default() });
@@ -82,10 +81,7 @@ async fn lower_limit_shrinks_the_database_itself() {
     let store = open(directory.path(), &Settings::default());
     let prediction = PredictionJson::parse(json!({"x": "x".repeat(100_000)}).to_string().into()).unwrap();
     for part in 0..250 {
-        store.submit_with(
-            NewRecord { prediction: Some(prediction.clone()), ..bad_part(part, 0) },
-            Details::default(),
-        );
+        store.submit(NewRecord { prediction: Some(prediction.clone()), ..bad_part(part, 0) });
     }
     store.flush().await;
     assert!(bytes_on_disk(directory.path()) > BYTES_MIN);
@@ -104,13 +100,13 @@ async fn records_expire_by_age_and_not_by_a_wrong_clock() {
     let settings = Settings { days_max: 10, ..Settings::default() };
     let store = open(directory.path(), &settings);
     // Written while the clock said 1970.
-    store.submit_with(NewRecord { time_ms: 5, ..bad_part(1, 100) }, Details::default());
+    store.submit(NewRecord { time_ms: 5, ..bad_part(1, 100) });
     store.close().await;
 
     // The next start is decades after the last, and counts as 5 days. A day of running follows.
     drop(sql(directory.path(), &format!("UPDATE state SET wall_ms = 5, store_ms = store_ms + {DAY_MS}")));
     let store = open(directory.path(), &settings);
-    store.submit_with(bad_part(2, 100), Details::default());
+    store.submit(bad_part(2, 100));
     store.flush().await;
     let before = all(&store).await;
     assert_eq!(before.len(), 2);
@@ -120,7 +116,7 @@ async fn records_expire_by_age_and_not_by_a_wrong_clock() {
     let store = open(directory.path(), &settings);
     store.flush().await;
     assert_eq!(all(&store).await, before[..1]);
-    assert_eq!(store.record(&before[1].id).await, Err(StoreError::NotFound));
+    assert_eq!(store.get(&before[1].id).await, Err(StoreError::NotFound));
     assert_eq!(files(&directory.path().join("images")).len(), 1);
     let left = "SELECT (SELECT count(*) FROM counts), (SELECT count(*) FROM entries)";
     assert_eq!(

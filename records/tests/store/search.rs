@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use lineside_records::{
-    Details, Filter, NewRecord, PredictionJson, Record, RecordPage, Search, Series, SeriesQuery, Settings,
-    Store, StoreError, Verdict,
+    Filter, NewRecord, PredictionJson, Record, RecordPage, Search, Series, SeriesQuery, Settings, Store,
+    StoreError, Verdict,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::json;
@@ -37,20 +37,17 @@ impl TestCluster {
             for store in &stores {
                 let boxes: Vec<_> =
                     (0..3).map(|_| json!({"label": maybe(random, 0.4, &["pore", "dent"])})).collect();
-                store.submit_with(
-                    NewRecord {
-                        time_ms,
-                        model: maybe(random, 1.0, &["weld-a", "weld-b", "seals"]).unwrap(),
-                        station: maybe(random, 0.7, &["s1", "s2"]),
-                        part: maybe(random, 0.7, &["1", "2"]),
-                        version: maybe(random, 0.7, &["1", "2"]),
-                        verdict: *Verdict::ALL.choose(random).unwrap(),
-                        prediction: PredictionJson::parse(json!({"boxes": boxes}).to_string().into()).ok(),
-                        image: random.random_bool(0.2).then(|| jpeg(0, 20)),
-                        ..NewRecord::default()
-                    },
-                    Details::default(),
-                );
+                store.submit(NewRecord {
+                    time_ms,
+                    model: maybe(random, 1.0, &["weld-a", "weld-b", "seals"]).unwrap(),
+                    station: maybe(random, 0.7, &["s1", "s2"]),
+                    part: maybe(random, 0.7, &["1", "2"]),
+                    version: maybe(random, 0.7, &["1", "2"]),
+                    verdict: *Verdict::ALL.choose(random).unwrap(),
+                    prediction: PredictionJson::parse(json!({"boxes": boxes}).to_string().into()).ok(),
+                    image: random.random_bool(0.2).then(|| jpeg(0, 20)),
+                    ..NewRecord::default()
+                });
             }
         }
         let mut records = Vec::new();
@@ -58,8 +55,8 @@ impl TestCluster {
             store.flush().await;
             for (index, record) in all(store).await.into_iter().enumerate() {
                 let is_wrong = index % 10 == 0;
-                let correct = store.set_correction(&record.id, Some(correction(Verdict::Ok)));
-                records.push(if is_wrong { correct.await.unwrap().base } else { record.clone() });
+                let correct = store.correct(&record.id, Some(correction(Verdict::Ok)));
+                records.push(if is_wrong { correct.await.unwrap() } else { record.clone() });
             }
         }
         assert_eq!(records.len(), 400);
@@ -108,11 +105,11 @@ async fn merged_pages(stores: &[Store], filter: Filter, limit: usize) -> Vec<Vec
     loop {
         let mut pages = Vec::new();
         for store in stores {
-            pages.push(store.page(search.clone()).await.unwrap());
+            pages.push(store.search(search.clone()).await.unwrap());
         }
         let page = RecordPage::merge(pages, limit);
         assert!(page.records.len() <= limit);
-        merged.push(page.records.into_iter().map(|record| record.base).collect());
+        merged.push(page.records.into_iter().collect());
         let Some(next) = page.next else { return merged };
         search.cursor = Some(next);
     }
@@ -182,10 +179,7 @@ async fn page_that_ends_early_for_its_size_loses_nothing_in_a_merge() {
                 json: json!("x".repeat(bytes)).to_string().into(),
                 ..PredictionJson::default()
             });
-            store.submit_with(
-                NewRecord { time_ms: part, prediction, ..bad_part(part, 0) },
-                Details::default(),
-            );
+            store.submit(NewRecord { time_ms: part, prediction, ..bad_part(part, 0) });
         }
         store
     });
@@ -204,7 +198,7 @@ async fn invalid_queries_are_rejected() {
     let store = open(directory.path(), &Settings::default());
     for (label, limit) in [(None, 0), (None, 1001), (Some(String::new()), 1)] {
         let search = Search { filter: Filter { label, ..Filter::default() }, cursor: None, limit };
-        assert!(matches!(store.page(search).await, Err(StoreError::Invalid(_))));
+        assert!(matches!(store.search(search).await, Err(StoreError::Invalid(_))));
     }
     let query = |until_ms, bucket_ms| SeriesQuery { until_ms, bucket_ms, ..SeriesQuery::default() };
     assert!(store.series(query(1500 * MINUTE_MS, MINUTE_MS)).await.is_ok());

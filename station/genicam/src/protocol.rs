@@ -1,6 +1,6 @@
 //! What a station and its camera's process say to each other, on the socket that is the process's standard input.
 //!
-//! Both are the same binary, so this is no released format. [`Settings`] and each [`Message`] are one line of JSON.
+//! Both are the same binary, so the format may change freely. [`Settings`] and each [`Message`] are one line of JSON.
 
 use std::{
     net::Ipv4Addr,

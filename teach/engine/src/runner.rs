@@ -32,7 +32,7 @@ pub struct Side {
     pub description: String,
     /// The files that it has from the serving version.
     pub inherited: Vec<String>,
-    /// The cluster's models that keep the scale of an earlier release.
+    /// The cluster's models that keep a scale that they do not state.
     pub legacy_models: Arc<LegacyModels>,
 }
 
@@ -150,13 +150,10 @@ impl Runner {
         let tensor = bytes_tensor([image]).map_err(|error| error.to_string())?;
         let (name, byte_length) = (Task::IMAGE.to_owned(), tensor.len() as u64);
         let params = InferParams {
-            model: self.model.clone(),
-            version: None,
             inputs: vec![TensorHeader { name, datatype: Datatype::Bytes, shape: vec![1], byte_length }],
-            outputs: Vec::new(),
             parameters,
             task: Some(Task::Predict),
-            classification: BTreeMap::new(),
+            ..InferParams::new(self.model.clone())
         };
         let mut payload = PayloadBuilder::new();
         payload.push(tensor.into());

@@ -136,7 +136,7 @@ impl Registry {
         if keys.len() <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX { Ok(()) } else { Err(TooManyKeys) }
     }
 
-    /// A revision counts toward the size of the keys, because earlier releases accept no longer trust list.
+    /// A revision counts toward the size of the keys, which bounds that of a trust list.
     fn revision_bytes(&self, id: [u8; 8]) -> usize {
         if self.key_revisions.contains_key(&id) { REVISION_BYTES } else { 0 }
     }

@@ -9,8 +9,7 @@ use std::{
 
 use clap::Args;
 use lineside_backup::{
-    Attempts, BackupError, Created, Destination, INCOMPLETE, Options, Order, Retention, Sources, StatusFile,
-    Summary,
+    Attempts, BackupError, Created, Destination, INCOMPLETE, Order, Retention, Sources, StatusFile, Summary,
 };
 use lineside_certs::{IDENTITY_DIRECTORY, Identity};
 use lineside_wire::wall_clock;
@@ -60,7 +59,7 @@ impl CreateArgs {
         // The line's inspections may run on this machine.
         lineside_disk::cpu::lower_priority(lineside_disk::cpu::BACKGROUND_NICENESS);
         let source = args.settings.clone().config_source(Vec::new());
-        let config = source.settings()?.base.config;
+        let config = source.settings()?.config;
         let (directory, data_dir) = (args.directory(&config)?, config.data_dir());
         let identity = Identity::load(&data_dir.join(IDENTITY_DIRECTORY)).or_fail(
             Exit::Config,
@@ -86,6 +85,19 @@ impl CreateArgs {
             expects_backups: succeeded.is_some() && !self.full,
             is_full: self.full,
             keep: self.keep.unwrap_or(config.backup.keep),
+            retention: match self.keep {
+                None => Retention::Stored,
+                // A default must not shorten the stored retention, for example on a replacement machine.
+                Some(_)
+                    if self.for_member && *source.settings()?.origin("backup.keep") == Origin::Default =>
+                {
+                    Retention::SetIfMissing
+                }
+                Some(_) => Retention::Set,
+            },
+            damaged: stores::damaged_files(&config.data_dir()),
+            addresses: running_here(&config)
+                .map_or_default(|member| [member.reachable, vec![member.members]].concat()),
             now: unix_time(),
         };
         // A mistyped directory must not be recorded as a problem of the cluster.
@@ -98,9 +110,8 @@ impl CreateArgs {
                 drop(file.note(&directory, Attempts { succeeded, failed, note: None }));
             }
         };
-        let options = self.options(&config, &source)?;
         let work = move |progress| {
-            let summary = lineside_backup::create_with(&order, &options, &passphrase, progress);
+            let summary = lineside_backup::create(&order, &passphrase, progress);
             summary.map(|summary| (summary, shares_disk(&order)))
         };
         let result = with_watchdog(work, &mut record_failure).flatten().inspect_err(&mut record_failure);
@@ -134,23 +145,6 @@ impl CreateArgs {
         ))
     }
 
-    fn options(&self, config: &Config, source: &ConfigSource) -> Result<Options, Failure> {
-        let mut options = Options::default();
-        options.retention = match self.keep {
-            None => Retention::Stored,
-            // A default must not shorten the stored retention, for example on a replacement machine.
-            Some(_) if self.for_member && *source.settings()?.origin("backup.keep") == Origin::Default => {
-                Retention::SetIfMissing
-            }
-            Some(_) => Retention::Set,
-        };
-        options.damaged = stores::damaged_files(&config.data_dir());
-        if let Ok(member) = running_here(config) {
-            options.addresses = [member.reachable, vec![member.members]].concat();
-        }
-        Ok(options)
-    }
-
     /// Returns what to back up. The sources that the member recorded take precedence, since this command lacks its
     /// flags.
     fn sources(&self, config: &Config, source: &ConfigSource) -> Result<Sources, Failure> {
@@ -161,7 +155,7 @@ impl CreateArgs {
             "delete run/backup-sources.json, and restart the member",
         )?;
         let mut config = config.clone();
-        // Earlier releases record only their model repository.
+        // A running member also names its repository in its address file.
         let models = self.models.clone().or_else(|| running_here(&config).ok()?.models);
         config.node.models = models.clone().or(config.node.models.take());
         let own = member::backup_sources(&config, source);

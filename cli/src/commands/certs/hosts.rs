@@ -7,7 +7,7 @@ use lineside_certs::{Credentials, Identity, IssuedRow, Subject, roles};
 use lineside_client::{Client, Standing};
 use lineside_mesh::{CallFailure, Destination, Outbound};
 use lineside_util::text::printable;
-use lineside_wire::{Empty, FaultCode, MemberRow, NodeId, PayloadBuilder, Role, decode_part};
+use lineside_wire::{Empty, MemberRow, NodeId, PayloadBuilder, Role, decode_part};
 use tokio::time::timeout;
 
 use super::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority, unusable_identity};
@@ -145,9 +145,6 @@ async fn transfer(
         .map_err(|_| unknown("it did not respond in time".to_owned()))?
     {
         Ok(reply) => decode_part(&reply.result).map_err(|fault| unknown(fault.message)),
-        Err(CallFailure::Fault { fault, .. }) if fault.code == FaultCode::MethodNotFound => {
-            Err(Failure::new(Exit::Failure, what, "it runs an earlier release", "upgrade it first"))
-        }
         Err(CallFailure::Fault { fault, .. }) => Err(Failure::new(Exit::Failure, what, fault.message, "")),
         Err(failure) => Err(unknown(failure.to_string())),
     }

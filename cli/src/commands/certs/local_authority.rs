@@ -114,7 +114,7 @@ pub(crate) fn seconds(at: SystemTime) -> u64 {
 /// Converts an error in using or changing the CA into a command's failure.
 pub(crate) fn unusable_authority(what: &str, error: &AuthorityError) -> Failure {
     let remedy = match error {
-        error if error.is_held() => NO_REMEDY,
+        AuthorityError::Held => NO_REMEDY,
         AuthorityError::File { .. } => {
             "nothing was changed; free disk space, and check that the files belong to this user and are \
              writable"

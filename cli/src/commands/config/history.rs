@@ -119,7 +119,7 @@ async fn undo(
     let (text, to) = (history::undo(&last, &before).map_err(cannot)?, last.header.to.as_deref());
     let mut progress = Progress::start(format == Format::Json);
     let planned = push(client, rows, to, &text, true, &mut progress).await?;
-    // Replacing all settings would also drop those that an earlier release pushed without a revision.
+    // Replacing all settings would also drop those that are stored without a revision.
     if text.starts_with(REPLACES_ALL) && !last.text.starts_with(REPLACES_ALL) {
         let touched = touched_keys(&last.text);
         let is_within = |outer: &str, key: &str| {
@@ -216,9 +216,8 @@ async fn superseded(client: &Client, row: &MemberRow) -> Vec<SettingsRevision> {
         let params = BTreeMap::from([("skip", all.len())]);
         let page =
             client.ask_member::<_, SettingsResult>(row.node, roles::SETTINGS_SUPERSEDED, &params).await;
-        // Earlier releases keep none, or ignore `skip`.
         let page = page.unwrap_or_default().revisions;
-        if page.first().is_none_or(|oldest| all.contains(oldest)) {
+        if page.is_empty() {
             break;
         }
         all.extend(page);

@@ -25,7 +25,7 @@ use crate::{
         passphrase::PassphraseArgs,
         redundancy, stations,
     },
-    config::{BrokerChange, REPLACES_ALL, Settings, merge::unset_keys},
+    config::{BrokerChange, REPLACES_ALL, Settings},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -100,11 +100,6 @@ impl MemberChanges {
     }
 }
 
-/// Whether a member changes its brokers without naming them: it runs a release that does not merge them by name.
-fn replaces_all_brokers(SettingsResult { later, .. }: &SettingsResult) -> bool {
-    later.iter().any(|key| key == "brokers") && !later.iter().any(|key| BrokerChange::parse(key).is_some())
-}
-
 impl PushArgs {
     pub(super) fn run(self) -> Outcome {
         let Self { file, replace, options } = self;
@@ -164,8 +159,7 @@ pub(in crate::commands) async fn push(
             "`lineside members` lists the members",
         ));
     }
-    check_unset(rows, text)?;
-    // An undo or a restore may bring back what an earlier release stored.
+    // An undo or a restore may bring back a station without a camera delay.
     parse(text).map_or(Ok(()), |settings| settings.check_delays())?;
     let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
     let push =
@@ -173,9 +167,7 @@ pub(in crate::commands) async fn push(
             .await;
     let push = push.map_err(|error| call_failed(&error))?;
     for row in rows.iter().filter(|row| is_absent_target(row, to)) {
-        let is_fetched =
-            push.is_relayed() && row.member.as_ref().is_none_or(|member| member.settings.is_some());
-        let outcome = if is_fetched {
+        let outcome = if push.is_relayed() {
             "gets the settings when it is back"
         } else {
             "gets no settings: push again when it is back"
@@ -184,12 +176,6 @@ pub(in crate::commands) async fn push(
     }
     let checked = check_all(&push, rows, &members).await?;
     Box::pin(check_blocks(client, rows, &members, text)).await?;
-    for row in members.iter().filter(|row| checked.get(&row.node).is_some_and(replaces_all_brokers)) {
-        output::note(format_args!(
-            "warning: {} runs an earlier release, which stops every [[brokers]] table that is not in this file",
-            label(rows, row)
-        ));
-    }
     Box::pin(warn_of_losses(client, rows, &checked, text)).await;
     let pushed = members
         .iter()
@@ -199,7 +185,7 @@ pub(in crate::commands) async fn push(
         let needs_restart =
             |row: &&MemberRow| checked.get(&row.node).is_some_and(|result| !result.later.is_empty());
         let rolling = RollingRestart::new(members.iter().map(|row| (row.node, needs_restart(row))));
-        push.sort(&mut members);
+        SettingsPush::sort(&mut members);
         let work = async {
             push.apply_all(&members).await.map_err(|(row, error)| match error {
                 ApplyError::Rejected(why) => Failure::new(
@@ -222,23 +208,6 @@ pub(in crate::commands) async fn push(
         Box::pin(warn_of_addresses(client, text)).await;
     }
     Ok(pushed)
-}
-
-/// Rejects a push that unsets keys while a member would ignore that. Every member counts, since all relay revisions.
-fn check_unset(rows: &[MemberRow], text: &str) -> Result<(), Failure> {
-    let is_earlier = |row: &&MemberRow| {
-        row.state != Standing::Revoked.as_str()
-            && row.member.as_ref().is_some_and(|it| it.runs_up_to([0, 6, 0]))
-    };
-    let Some(row) = rows.iter().find(is_earlier).filter(|_| !unset_keys(text).is_empty()) else {
-        return Ok(());
-    };
-    Err(Failure::new(
-        Exit::Failure,
-        "nothing was changed",
-        format!("{} runs an earlier release, which cannot unset a setting", label(rows, row)),
-        "upgrade it, or set the value that you want: `lineside config show --default` lists the defaults",
-    ))
 }
 
 /// Parses the pushed text on its own. Returns `None` if it is not valid by itself.
@@ -267,7 +236,7 @@ async fn warn_of_losses(
     checked: &BTreeMap<NodeId, SettingsResult>,
     text: &str,
 ) {
-    let pushed = parse(text).map(|settings| settings.base.config.stations);
+    let pushed = parse(text).map(|settings| settings.config.stations);
     let is_removed = |name: &&str| pushed.as_ref().is_some_and(|all| all.iter().all(|one| one.name != *name));
     for row in rows {
         let Some(SettingsResult { live, later, .. }) = checked.get(&row.node) else { continue };
@@ -313,11 +282,8 @@ async fn restart_all(
                     reason(&error)
                 ));
             }
-        } else if step == SettingsStep::Keep {
-            confirmed.insert(node);
         }
     }
-    push.publish(&confirmed).await;
     let Some((node, why)) = rolling.failed() else { return Ok(()) };
     let name = rows.iter().find(|row| row.node == *node).map_or_else(|| node.short(), |row| label(rows, row));
     if unreached.contains(node) {
@@ -432,9 +398,7 @@ async fn check_all(
             .ask(row.node, SettingsStep::Check)
             .await
             .map_err(|error| not_answered_by(&label(rows, row), &error))?;
-        mistakes.extend(
-            validation_errors(&result).into_iter().map(|mistake| format!("{}: {mistake}", label(rows, row))),
-        );
+        mistakes.extend(result.mistakes.iter().map(|mistake| format!("{}: {mistake}", label(rows, row))));
         results.insert(row.node, result);
     }
     if mistakes.is_empty() {
@@ -454,7 +418,7 @@ async fn check_blocks(
 ) -> Result<(), Failure> {
     let is_target =
         |member: &str| members.iter().any(|row| row.name == member || row.node.to_string() == member);
-    let mut pushed = parse(text).map(|settings| settings.base.config.stations).unwrap_or_default();
+    let mut pushed = parse(text).map(|settings| settings.config.stations).unwrap_or_default();
     pushed.retain(|station| station.trigger.block().is_some() && station.members().any(is_target));
     if pushed.is_empty() || members.len() == rows.len() {
         return Ok(());
@@ -483,18 +447,6 @@ fn overlap(station: &StationConfig, row: &Map<String, Value>) -> Option<String> 
     overlaps.then(|| format!("station {} overlaps station {name} on {member} in the same PLC", station.name))
 }
 
-/// Returns a member's validation errors. A release without routes would blame a valid file, so its errors are replaced
-/// by advice to upgrade.
-fn validation_errors(SettingsResult { mistakes, .. }: &SettingsResult) -> Vec<&str> {
-    let is_unknown = |mistake: &String| {
-        mistake.contains("unknown key upstreams:") || mistake.contains("unknown key routes:")
-    };
-    if mistakes.iter().any(is_unknown) {
-        return vec!["runs an earlier release without [[upstreams]] and [[routes]]: upgrade it first"];
-    }
-    mistakes.iter().map(String::as_str).collect()
-}
-
 /// Whether a member is alive and has this label.
 fn is_target(row: &MemberRow, label: Option<&str>) -> bool {
     row.state.parse().is_ok_and(|state: Standing| state == Standing::Alive) && has_label(row, label)
@@ -511,9 +463,7 @@ fn has_label(row: &MemberRow, label: Option<&str>) -> bool {
     let Some(label) = label else { return true };
     let (name, value) = label.split_once('=').map_or((label, None), |(name, value)| (name, Some(value)));
     let Some(member) = &row.member else { return false };
-    // Members of earlier releases report their labels with their shared models.
-    let shared = || member.shared.as_ref()?.labels.get(name.trim());
-    let own = member.labels.get(name.trim()).or_else(shared);
+    let own = member.labels.get(name.trim());
     own.is_some_and(|own| value.is_none_or(|value| own == value.trim()))
 }
 
@@ -572,23 +522,10 @@ mod tests {
             ..SettingsResult::default()
         };
         let merged = result(&["brokers", "stops camera-4", "starts camera-5"]);
-        assert!(!replaces_all_brokers(&merged) && replaces_all_brokers(&result(&["brokers"])));
         assert_eq!(
             describe(&[MemberChanges::new("press".to_owned(), merged)], true),
             "press: brokers (needs a restart); would stop camera-4\n"
         );
-    }
-
-    #[test]
-    fn a_release_without_routes_is_named_as_the_cause() {
-        let result = |mistake: &str| SettingsResult {
-            mistakes: vec![mistake.to_owned()],
-            ..SettingsResult::default()
-        };
-        let earlier = result("settings.toml:1: unknown key routes: no setting has this name");
-        assert!(validation_errors(&earlier)[0].contains("upgrade it"));
-        let other = "settings.toml:2: unknown key routes.weight: no setting has this name";
-        assert_eq!(validation_errors(&result(other)), [other]);
     }
 
     #[test]

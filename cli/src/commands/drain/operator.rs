@@ -81,7 +81,7 @@ impl Operator {
             if is_absent(row, &error) {
                 member_absent(name, row, command)
             } else {
-                command_failed(name, &error, command)
+                command_failed(name, &error)
             }
         })
     }
@@ -142,7 +142,7 @@ fn member_absent(name: &str, row: &MemberRow, command: &str) -> Failure {
 }
 
 /// Converts the error of a command to a member into a failure.
-fn command_failed(name: &str, error: &AskError, command: &'static str) -> Failure {
+fn command_failed(name: &str, error: &AskError) -> Failure {
     match error {
         AskError::Refused { fault, .. } if fault.code == FaultCode::InvalidRequest => {
             Failure::new(Exit::Failure, "nothing was changed", &fault.message, "")
@@ -152,15 +152,6 @@ fn command_failed(name: &str, error: &AskError, command: &'static str) -> Failur
             "the command took effect, but was not saved",
             &fault.message,
             "free disk space there, or see its log; then repeat the command",
-        ),
-        AskError::Refused { fault, .. } if fault.code == FaultCode::MethodNotFound => Failure::new(
-            Exit::Failure,
-            "nothing was changed: that member does not support the command",
-            &fault.message,
-            match command {
-                method::MEMBER_DRAIN => "it runs an earlier release: stop it with SIGTERM on its machine",
-                _ => "it runs an earlier release: upgrade it first",
-            },
         ),
         _ => not_answered_by(name, error),
     }

@@ -4,9 +4,9 @@ use std::{num::NonZeroU32, str::FromStr};
 
 use clap::{ArgGroup, Args};
 use lineside_certs::{ApiKeyRow, ApiKeyState};
-use lineside_wire::{KeyLimit, KeyRevision, Rate};
+use lineside_wire::{KeyLimit, Rate};
 
-use super::{KeyList, ListedKey, cluster_members, describe_limit, select, without_secret};
+use super::{KeyList, ListedKey, describe_limit, select, without_secret};
 use crate::{
     commands::{
         certs::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority},
@@ -75,19 +75,6 @@ impl UpdateArgs {
 }
 
 fn update(ca: &LocalAuthority, row: &ApiKeyRow, limit: Option<KeyLimit>) -> Result<(), Failure> {
-    let members = cluster_members(ca).unwrap_or_default();
-    KeyRevision::check_ca_hosts(&members).map_err(|why| Failure::new(Exit::Failure, WHAT, why, ""))?;
     let updated = ca.authority.update_key(&local_user(), row.id, limit, ca.now);
-    updated.map_err(|error| unusable_authority(WHAT, &error))?;
-    let is_fraction = limit.is_some_and(|limit| limit.rate.per_second().fract() != 0.0);
-    let states = members.iter().filter_map(|row| row.member.as_ref());
-    for gateway in states.filter(|member| member.gateway && member.runs_up_to([0, 6, 0])) {
-        let rounds = if is_fraction { " rounds the rate up to a whole number a second, and" } else { "" };
-        output::note(format_args!(
-            "warning: the gateway {:?} runs an earlier release, which{rounds} keeps the previous limit on open \
-             WebSockets and gRPC streams",
-            gateway.name
-        ));
-    }
-    Ok(())
+    updated.map_err(|error| unusable_authority(WHAT, &error))
 }

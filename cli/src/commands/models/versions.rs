@@ -5,13 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use lineside_client::{Client, Standing};
-use lineside_member::{PairChange, ask_desired, await_withdrawal, push_targets};
+use lineside_member::{PairChange, await_withdrawal, push_targets};
 use lineside_mesh::Destination;
 use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
-    DesiredModel, DesiredParams, MemberRow, ModelAction, ModelInfo, ModelName, ModelState, ModelVersion,
-    RemoveParams, RemoveResult, RollbackParams, RollbackResult, method,
-    versions::{DesiredPage, explain},
+    DesiredModel, DesiredParams, DesiredResult, MemberRow, ModelAction, ModelInfo, ModelName, ModelState,
+    ModelVersion, RemoveParams, RemoveResult, RollbackParams, RollbackResult, method, versions::explain,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
@@ -96,7 +95,7 @@ impl RemoveArgs {
         let Self { version: VersionArgs { model, version, connect, format }, all } = self;
         connect.run_for(Some(method::MODELS_REMOVE), async move |client| {
             let rows = members(client).await?.members;
-            let target = if all { upgraded_target(&rows)? } else { distributing_members(&rows)?[0] };
+            let target = distributing_members(&rows)?[0];
             let params = RemoveParams { name: model.clone(), version, restore: false, all };
             let result: RemoveResult = call(client, target, method::MODELS_REMOVE, &params).await?;
             let removed = changed(&result);
@@ -221,7 +220,7 @@ impl RollbackArgs {
         let Self { model, to, break_dependents, connect, format } = self;
         connect.run_for(Some(method::MODELS_ROLLBACK), async move |client| {
             let rows = members(client).await?.members;
-            let mut params = RollbackParams { name: model.clone(), to };
+            let mut params = RollbackParams { name: model.clone(), to, by: None };
             if !break_dependents {
                 params.to = Box::pin(confirm_rollback(client, &rows, &params)).await?.or(to);
             }
@@ -289,16 +288,14 @@ impl HistoryArgs {
     }
 }
 
-/// Fetches a model's desired state, from a member that knows its failed versions if there is one.
+/// Fetches a model's desired state.
 async fn desired<'a>(
     client: &Client,
     rows: &'a [MemberRow],
     name: &ModelName,
-) -> Result<(&'a MemberRow, DesiredPage), Failure> {
-    if let Some(found) = Box::pin(ask_desired(client.pool().transport(), rows, name)).await {
-        return Ok(found);
-    }
-    let (row, params) = (upgraded_target(rows)?, DesiredParams { model: Some(name.clone()), after: None });
+) -> Result<(&'a MemberRow, DesiredResult), Failure> {
+    let (row, params) =
+        (distributing_members(rows)?[0], DesiredParams { model: Some(name.clone()), after: None });
     Ok((row, call(client, row, method::MODELS_DESIRED, &params).await?))
 }
 
@@ -313,7 +310,7 @@ fn is_unloadable(rows: &[MemberRow], name: &ModelName, version: ModelVersion) ->
         })
 }
 
-fn versions(page: &DesiredPage, record: &DesiredModel, rows: &[MemberRow]) -> Table {
+fn versions(page: &DesiredResult, record: &DesiredModel, rows: &[MemberRow]) -> Table {
     let mut table = Table::new(["VERSION", "STATE", "CONTENT", "SERVES ON", "REASON"]);
     let models = Vec::from_iter(listed(rows, &record.name).map(|(_, own)| own));
     for entry in record.versions.iter().rev() {
@@ -371,20 +368,6 @@ pub(super) fn distributing_members(rows: &[MemberRow]) -> Result<Vec<&MemberRow>
     Ok(targets)
 }
 
-/// Returns the first member that distributes models. Fails if its release does not keep desired states.
-fn upgraded_target(rows: &[MemberRow]) -> Result<&MemberRow, Failure> {
-    let target = distributing_members(rows)?[0];
-    let desired = target.member.as_ref().and_then(|member| member.shared.as_ref()?.desired);
-    desired.map(|_| target).ok_or_else(|| {
-        Failure::new(
-            Exit::Failure,
-            "no member can carry out this command".to_owned(),
-            "all that distribute models run an earlier release",
-            "upgrade one of them, or use `lineside models rm NAME --version N`",
-        )
-    })
-}
-
 async fn call<R: DeserializeOwned>(
     client: &Client,
     row: &MemberRow,
@@ -414,9 +397,9 @@ pub(crate) async fn wait(
     }
 }
 
-/// Returns the versions that a removal or restore changed. Members of earlier releases fill in only `removals`.
-fn changed(RemoveResult { removals, versions }: &RemoveResult) -> BTreeSet<ModelVersion> {
-    removals.iter().map(|removal| removal.version).chain(versions.iter().copied()).collect()
+/// Returns the versions that a removal or restore changed.
+fn changed(result: &RemoveResult) -> BTreeSet<ModelVersion> {
+    result.versions.iter().copied().collect()
 }
 
 fn joined(versions: &BTreeSet<ModelVersion>) -> String {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path::PathBuf};
 
 use clap::Args;
-use lineside_records::{InspectionRecord, NoImage, Record, RecordId};
+use lineside_records::{NoImage, Record, RecordId};
 use lineside_records_export::csv::timestamp;
 use lineside_util::text::printable;
 use serde_json::Value;
@@ -52,7 +52,7 @@ impl ShowArgs {
     }
 }
 
-pub(super) fn table(records: &[InspectionRecord]) -> Table {
+pub(super) fn table(records: &[Record]) -> Table {
     let head = [
         "TIME",
         "STATION",
@@ -69,7 +69,7 @@ pub(super) fn table(records: &[InspectionRecord]) -> Table {
     let mut table = Table::new(head).right([6]);
     // Show the member only if a station has records from two members, which happens after a switchover.
     let mut members = BTreeMap::new();
-    let has_switched = records.iter().map(|record| &record.base).any(|Record { station, member, .. }| {
+    let has_switched = records.iter().any(|Record { station, member, .. }| {
         station.is_some() && *members.entry(station).or_insert(member) != member
     });
     if !has_switched {
@@ -113,7 +113,7 @@ pub(super) const fn no_image(record: &Record) -> &'static str {
     }
 }
 
-fn details(record: &InspectionRecord) -> String {
+fn details(record: &Record) -> String {
     let version = record.version.as_ref().map(|version| format!(" version {version}")).unwrap_or_default();
     let corrected = correction(record).zip(record.correction.as_ref());
     let image = record.image.as_ref().map(|image| format!("{}, {}", image.media_type, size(image.bytes)));
@@ -123,7 +123,7 @@ fn details(record: &InspectionRecord) -> String {
         ("member", Some(record.member.clone())),
         ("station", record.station.clone()),
         ("part", record.part.clone()),
-        ("client", record.details.client.as_ref().map(ToString::to_string)),
+        ("client", record.client.as_ref().map(ToString::to_string)),
         ("recipe", record.recipe.map(|recipe| recipe.to_string())),
         ("revision", record.recipe_revision.clone()),
         ("model", Some(format!("{}{version}", record.model))),

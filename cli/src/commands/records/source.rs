@@ -7,7 +7,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use lineside_client::{Client, Standing};
 use lineside_gateway::records::RecordsClient;
 use lineside_mesh::Destination;
-use lineside_records::{Correction, Filter, InspectionRecord, PAGE_RECORDS_MAX, RecordId, Search, Verdict};
+use lineside_records::{Correction, Filter, PAGE_RECORDS_MAX, Record, RecordId, Search, Verdict};
 use lineside_util::text::printable;
 use lineside_wire::{Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, method, wall_clock};
 
@@ -63,20 +63,20 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub(crate) async fn get(&self, id: &RecordId) -> Result<InspectionRecord, Failure> {
-        self.records.record(id).await.map_err(|fault| failure("cannot read the record", &fault))
+    pub(crate) async fn get(&self, id: &RecordId) -> Result<Record, Failure> {
+        self.records.get(id).await.map_err(|fault| failure("cannot read the record", &fault))
     }
 
-    pub(crate) async fn image(&self, record: &InspectionRecord) -> Result<Bytes, Failure> {
+    pub(crate) async fn image(&self, record: &Record) -> Result<Bytes, Failure> {
         self.records.image(&record.id).await.map_err(|fault| failure("cannot read the image", &fault))
     }
 
     /// Streams the records in order, each with its image if it has one.
     pub(crate) fn images<'r>(
         &self,
-        records: &'r [InspectionRecord],
-    ) -> impl Stream<Item = (&'r InspectionRecord, Option<Result<Bytes, Failure>>)> + Unpin {
-        let fetch = move |record: &'r InspectionRecord| {
+        records: &'r [Record],
+    ) -> impl Stream<Item = (&'r Record, Option<Result<Bytes, Failure>>)> + Unpin {
+        let fetch = move |record: &'r Record| {
             Box::pin(async move {
                 (record, if record.image.is_some() { Some(self.image(record).await) } else { None })
             })
@@ -90,13 +90,13 @@ impl<'a> Source<'a> {
         id: &RecordId,
         verdict: Option<Verdict>,
         label: Option<String>,
-    ) -> Result<InspectionRecord, Failure> {
+    ) -> Result<Record, Failure> {
         let by = crate::commands::connect::local_user();
         let now = wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let correction = verdict.map(|verdict| Correction { by, time_ms, verdict, label });
         self.records
-            .set_correction(id, correction)
+            .correct(id, correction)
             .await
             .map_err(|fault| failure("the record is not corrected", &fault))
     }
@@ -144,14 +144,17 @@ pub(crate) struct Pages<'a> {
 
 impl Pages<'_> {
     /// Returns the next page, which may be empty. There is always a first one.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<InspectionRecord>>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
         if self.is_at_end || self.left == 0 {
             return Ok(None);
         }
         let limit = self.left.min(PAGE_RECORDS_MAX);
         let search = Search { filter: self.filter.clone(), cursor: self.cursor.take(), limit };
-        let found =
-            self.records.page(search).await.map_err(|fault| failure("cannot search the records", &fault))?;
+        let found = self
+            .records
+            .search(search)
+            .await
+            .map_err(|fault| failure("cannot search the records", &fault))?;
         self.left = self.left.saturating_sub(found.page.records.len());
         self.is_at_end = found.page.next.is_none();
         self.cursor = found.page.next;
@@ -161,7 +164,7 @@ impl Pages<'_> {
     }
 
     /// Returns the records of all pages.
-    pub(crate) async fn all(&mut self) -> Result<Vec<InspectionRecord>, Failure> {
+    pub(crate) async fn all(&mut self) -> Result<Vec<Record>, Failure> {
         let mut records = Vec::new();
         while let Some(page) = self.next().await? {
             records.extend(page);
@@ -202,9 +205,7 @@ fn failure(what: &str, fault: &Fault) -> Failure {
         FaultCode::Unreachable | FaultCode::Busy => {
             (Exit::Unreachable, "try again; `lineside status` shows the cluster's health")
         }
-        FaultCode::MethodNotFound => {
-            (Exit::Failure, "`lineside records` lists the records; a gateway of an earlier release has none")
-        }
+        FaultCode::MethodNotFound => (Exit::Failure, "`lineside records` lists the records"),
         _ => (Exit::Failure, ""),
     };
     Failure::new(exit, what, &fault.message, remedy)

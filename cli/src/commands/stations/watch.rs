@@ -33,7 +33,7 @@ pub(super) async fn run(client: &Client, gateway: &MemberRow, name: &str, format
             ));
         };
         if station["running"] == true && station["signals"].is_null() {
-            let why = "it has no PLC, or its member runs an earlier release";
+            let why = "it has no PLC";
             return Err(Failure::new(Exit::Failure, what(), why, "see docs/guides/stations.md"));
         }
         let current: Vec<_> = station["problems"].as_array().into_iter().flatten().map(cell).collect();

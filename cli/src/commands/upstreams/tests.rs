@@ -1,6 +1,5 @@
 use clap::Parser as _;
 use lineside_gateway::upstream_report::{BudgetRow, RouteRow, TargetRow, UpstreamRow};
-use lineside_wire::{Fault, NodeId};
 
 use super::*;
 use crate::args::Cli;
@@ -60,13 +59,7 @@ fn gateways_are_listed_and_summed() {
 }
 
 #[test]
-fn a_released_gateway_is_noted_and_a_silent_one_is_a_problem() {
-    let fault = Fault::new(FaultCode::MethodNotFound, "there is no method");
-    let rejection = AskError::Refused { node: NodeId::from_bytes([1; 16]), fault };
-    let released = Listing::new(vec![GatewayReport::new("old".to_owned(), Err(rejection))]);
-    let text = text::listing(&released);
-    assert!(released.is_complete() && text.contains("[[upstreams]]") && text.contains("upgrade"), "{text}");
-
+fn a_silent_gateway_is_a_problem() {
     let silent = Listing::new(vec![GatewayReport::new("press".to_owned(), Err(AskError::NoMember))]);
     assert!(!silent.is_complete() && text::listing(&silent).starts_with("problem  press: it sent no report"));
 }

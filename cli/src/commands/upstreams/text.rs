@@ -142,9 +142,7 @@ fn remarks(listing: &Listing) -> String {
 pub(super) fn notes(listing: &Listing) -> String {
     let mut text = String::new();
     for gateway in &listing.gateways {
-        let note = if gateway.outdated {
-            "its release has no upstreams, so it routes nothing: upgrade it"
-        } else if gateway.error.is_none()
+        let note = if gateway.error.is_none()
             && gateway.report.routes.is_empty()
             && !listing.sum.routes.is_empty()
         {

@@ -227,17 +227,16 @@ class Failover:
         for url in self.gateways.urls:
             try:
                 error_name = yield from self._learn(url, "gateways.list", timeout, deadline)
-                # A gateway of an earlier release has only the member list, as has a key that may not infer.
-                if error_name in ("METHOD_NOT_FOUND", "PERMISSION_DENIED"):
-                    is_old = error_name == "METHOD_NOT_FOUND"
-                    if (yield from self._learn(url, "cluster.members", timeout, deadline)) == "PERMISSION_DENIED":
-                        # A key's scope never changes.
-                        self.gateways.stop_discovery()
-                        LOG.warning(
-                            "cannot learn other gateways, so failover is limited to the given URLs: use a key with "
-                            "the method %s, or pass every URL and discover=False",
-                            "cluster.members" if is_old else "infer",
-                        )
+                # A key that may not infer may still read the member list.
+                if error_name == "PERMISSION_DENIED":
+                    error_name = yield from self._learn(url, "cluster.members", timeout, deadline)
+                if error_name == "PERMISSION_DENIED":
+                    # A key's scope never changes.
+                    self.gateways.stop_discovery()
+                    LOG.warning(
+                        "cannot learn other gateways, so failover is limited to the given URLs: use a key with "
+                        "the method infer, or pass every URL and discover=False"
+                    )
                 return
             except LinesideError as error:
                 LOG.info("cannot list the gateways: %s", error)
@@ -281,7 +280,7 @@ class Failover:
 
 
 def _body_limit(document: Any) -> int:
-    """0 from a gateway of an earlier release."""
+    """0 if the response has none, as the member list."""
     return int(document.get("result", {}).get("body_bytes_max", 0))
 
 

@@ -153,7 +153,6 @@ pub(super) fn no_lease(entries: &[Entry], wanted: Wanted<'_>) -> NoLease {
         match candidate.fit(wanted) {
             Fit::Unknown => {}
             Fit::OtherVersion => not_found = NoLease::UnknownVersion,
-            Fit::NoSchemas => reasons.push(format!("{name} runs a release without structured output")),
             Fit::Ready | Fit::OnDemand | Fit::NotReady(_) if !candidate.standing.is_present() => {
                 reasons.push(format!("{name} {}", candidate.standing.phrase()));
             }

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lineside_wire::{ModelName, ModelVersion, NodeId};
+use lineside_wire::NodeId;
 
 use super::{
     Balancer, Balancing, CallShape, Entry, GOLDEN_GAMMA, Lease, NoLease, Policy, affinity,
@@ -147,19 +147,6 @@ impl Balancer {
             && others.all(|other| version(other) <= version(candidate));
         (fits && has_room && peer.try_acquire(false, now))
             .then(|| self.grant_given(&entries, entry, false, (wanted, call), now))
-    }
-
-    /// Returns whether `node` has the model but runs a release without structured output.
-    pub(crate) fn ignores_schemas(
-        &self,
-        node: NodeId,
-        model: &ModelName,
-        version: Option<ModelVersion>,
-    ) -> bool {
-        let wanted = Wanted::ModelWithSchema(model, version);
-        let entries = self.entries.load();
-        let entry = entries.iter().find(|entry| entry.candidate.node == node);
-        entry.is_some_and(|entry| entry.candidate.fit(wanted) == Fit::NoSchemas)
     }
 
     /// Leases like [`Self::lease`], but skips peers that count as full.

@@ -163,7 +163,7 @@ impl Balancer {
     /// Ejects for a time that doubles with each consecutive ejection. Calls that fail together eject only once.
     fn begin_ejection(&self, health: &Health, reason: EjectionReason, leased_at: u64, now: u64) -> bool {
         let Some(ejections) = health.begin_ejection(reason, leased_at, now) else { return false };
-        let (shortest, longest) = self.settings().ejection_times();
+        let (shortest, longest) = (self.settings().eject_time, self.settings().eject_time_max);
         let time = backoff::exponential(shortest, ejections.saturating_sub(1), longest);
         // Jitter of ±20 %, so that gateways that lost a node together do not return to it together.
         let jittered = time.mul_f64(0.8 + 0.4 * self.random_fraction()).min(longest);

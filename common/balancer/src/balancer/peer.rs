@@ -433,7 +433,6 @@ impl Peer {
     }
 
     /// Returns the peer's statistics, with the ejection of `health`. The caller fills in `share`.
-    #[expect(deprecated, reason = "programs of earlier releases read the old names")]
     pub(super) fn statistics(&self, health: &Health, slow_start: u64, now: u64) -> PeerStatistics {
         let left = health.ejected_until().checked_sub(now).filter(|left| *left != 0);
         let ejected_for = left.map(Duration::from_micros);
@@ -451,8 +450,6 @@ impl Peer {
             ejected,
             ejections: self.ejections.each_ref().map(|count| count.load(Relaxed)),
             slow_start: slow_start.filter(|percent| *percent < 100),
-            barred_for: ejected_for,
-            rests: ejected,
         }
     }
 }

@@ -36,12 +36,6 @@ pub struct Balancing {
     pub eject_time_max: Duration,
     /// How long a new or returning peer takes to ramp up to its full share of traffic.
     pub slow_start: Duration,
-    /// The former name of [`Self::eject_time`].
-    #[deprecated(note = "renamed to `eject_time`")]
-    pub bar_min: Duration,
-    /// The former name of [`Self::eject_time_max`].
-    #[deprecated(note = "renamed to `eject_time_max`")]
-    pub bar_max: Duration,
 }
 
 /// The default of [`Balancing::eject_time`].
@@ -50,18 +44,6 @@ const EJECT_TIME: Duration = Duration::from_secs(2);
 /// The default of [`Balancing::eject_time_max`].
 const EJECT_TIME_MAX: Duration = Duration::from_secs(60);
 
-impl Balancing {
-    /// Returns the first and the longest ejection time. A deprecated field applies while its successor has the default
-    /// value, because older programs set only the former.
-    #[expect(deprecated, reason = "programs of earlier releases set the old names")]
-    pub(super) fn ejection_times(&self) -> (Duration, Duration) {
-        let time = if self.eject_time == EJECT_TIME { self.bar_min } else { self.eject_time };
-        let longest = if self.eject_time_max == EJECT_TIME_MAX { self.bar_max } else { self.eject_time_max };
-        (time, longest)
-    }
-}
-
-#[expect(deprecated, reason = "programs of earlier releases read the old names")]
 impl Default for Balancing {
     fn default() -> Self {
         Self {
@@ -72,24 +54,6 @@ impl Default for Balancing {
             eject_time: EJECT_TIME,
             eject_time_max: EJECT_TIME_MAX,
             slow_start: Duration::from_secs(10),
-            bar_min: EJECT_TIME,
-            bar_max: EJECT_TIME_MAX,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[expect(deprecated, reason = "programs of earlier releases set the old names")]
-    fn the_old_names_of_the_times_count_where_the_new_ones_are_not_set() {
-        let [short, long] = [5, 90].map(Duration::from_secs);
-        assert_eq!(Balancing::default().ejection_times(), (EJECT_TIME, EJECT_TIME_MAX));
-        let old = Balancing { bar_min: short, bar_max: long, ..Balancing::default() };
-        assert_eq!(old.ejection_times(), (short, long));
-        let new = Balancing { eject_time: short, eject_time_max: long, ..Balancing::default() };
-        assert_eq!(new.ejection_times(), (short, long));
     }
 }

@@ -77,12 +77,6 @@ pub struct PeerStatistics {
     pub ejections: [u64; EjectionReason::ALL.len()],
     /// The percentage of its normal traffic that the peer gets during slow start, or `None` outside slow start.
     pub slow_start: Option<u8>,
-    /// The former name of [`Self::ejected_for`].
-    #[deprecated(note = "renamed to `ejected_for`")]
-    pub barred_for: Option<Duration>,
-    /// The former name of [`Self::ejected`].
-    #[deprecated(note = "renamed to `ejected`")]
-    pub rests: Option<EjectionReason>,
 }
 
 /// The state of panic mode, in which ejected peers get calls because more than half of the peers are ejected.

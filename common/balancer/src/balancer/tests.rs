@@ -393,26 +393,6 @@ fn unknown_models_are_told_from_models_that_cannot_serve_now() {
 }
 
 #[test]
-fn a_text_with_a_schema_goes_only_to_nodes_that_keep_to_it() {
-    let mut fixture = Fixture::with(["press", "weld"]);
-    let lease = |fixture: &Fixture, tried: &[NodeId]| {
-        let lease = fixture.balancer.lease(Wanted::ModelWithSchema(&add(), None), tried, fixture.now);
-        lease.map(|lease| name(&lease))
-    };
-    let reason =
-        "press runs a release without structured output, weld runs a release without structured output";
-    assert_eq!(lease(&fixture, &[]), Err(NoLease::NotServing { reason: reason.to_owned() }));
-    fixture.change("weld", |node| {
-        let Serves::Models(models) = &mut node.serves else { unreachable!() };
-        models[0].keeps_schemas = true;
-    });
-    assert_eq!([lease(&fixture, &[]), lease(&fixture, &[])], [Ok("weld".into()), Ok("weld".into())]);
-    assert!(fixture.balancer.ignores_schemas(id("press"), &add(), None));
-    assert!(!fixture.balancer.ignores_schemas(id("weld"), &add(), None));
-    assert_eq!(lease(&fixture, &[id("weld")]), Err(NoLease::Exhausted));
-}
-
-#[test]
 fn a_node_that_loads_on_demand_is_asked_where_nobody_else_has_room() {
     let mut fixture = Fixture::with(["press", "weld"]);
     fixture.change("weld", |node| {

@@ -1,7 +1,7 @@
 //! The table of the module's page, row by row.
 
 use lineside_mesh::DialError;
-use lineside_wire::{Fault, FaultCode, ModelVersion, Parameters};
+use lineside_wire::{Fault, FaultCode, ModelVersion};
 
 use super::*;
 
@@ -16,15 +16,7 @@ fn weld() -> NodeId {
 }
 
 fn wanted(version: Option<ModelVersion>) -> InferParams {
-    InferParams {
-        model: "add".parse().unwrap(),
-        version,
-        inputs: Vec::new(),
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task: None,
-        classification: Default::default(),
-    }
+    InferParams { version, ..InferParams::new("add".parse().unwrap()) }
 }
 
 fn fault(code: FaultCode) -> CallFailure {

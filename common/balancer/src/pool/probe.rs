@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_mesh::{Destination, Outbound};
 use lineside_wire::{
-    FaultCode, ModelName, PayloadBuilder, method,
+    ModelName, PayloadBuilder, method,
     timing::{LINK_PROBE_BYTES, MODELS_PROBE, PingParams, PredictionsResult, ProbeResult},
 };
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::{AskError, Pool};
+use super::Pool;
 use crate::{
     Wanted,
     balancer::{ModelProbe, Probe, ProbeOutcome},
@@ -86,12 +86,6 @@ impl<T: Transport> Pool<T> {
                 ProbeOutcome::Measured(Duration::from_micros(run_us).min(PROBE_TIMEOUT))
             }
             Ok(_) => ProbeOutcome::Unsupported,
-            // A node of an earlier release has no such method.
-            Err(AskError::Refused { fault, .. })
-                if matches!(fault.code, FaultCode::MethodNotFound | FaultCode::PermissionDenied) =>
-            {
-                ProbeOutcome::Unsupported
-            }
             Err(_) => ProbeOutcome::Failed,
         };
         let round_trip = self.transport.link(probe.to.node).map(|link| link.round_trip());

@@ -14,7 +14,6 @@ mod head_start;
 
 use std::{
     future::poll_fn,
-    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -25,13 +24,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use lineside_mesh::{CallFailure, Demand, Destination, Outbound, PartialCall, Transfer};
-use lineside_wire::{
-    CallContext, Executed, InferParams, NodeId,
-    client_share::ClientParams,
-    line::{LineParams, YIELDED_PARAMETER},
-    method,
-};
-use serde::Serialize;
+use lineside_wire::{CallContext, Executed, InferParams, NodeId, line::YIELDED_PARAMETER, method};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, debug_span};
 
@@ -91,7 +84,7 @@ struct Race<'a, T> {
 /// Runs one call.
 pub(super) async fn run<T: Transport>(
     pool: &Pool<T>,
-    tries: impl Deref<Target = Tries>,
+    tries: Arc<Tries>,
     call: &InferCall,
     transit: Option<&Transit>,
 ) -> Result<InferReply, CallError> {
@@ -200,10 +193,9 @@ impl<'a, T: Transport> Race<'a, T> {
         let (timeout_us, is_load_optional) = (Some(micros(left)), lease.is_load_optional);
         let context = CallContext { timeout_us, attempt, is_load_optional, ..call.context.clone() };
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
-        let client = self.transit.map_or(0, Transit::client);
         let mut is_released = None;
         let (future, stall, link) =
-            match own.and_then(|own| own.infer_for(client, &call.params, &call.payload, &context)) {
+            match own.and_then(|own| own.infer(&call.params, &call.payload, &context)) {
                 // An in-process call has no connection that could stall.
                 Some(future) => (future, StallDetector::new(None, None, now.into_std()), None),
                 None if self.partial.is_some() => self.complete_partial(to, now),
@@ -214,11 +206,7 @@ impl<'a, T: Transport> Race<'a, T> {
                             LinkWatch::new(link, self.demand.as_deref().copied().map(Transfer::new))
                         });
                     let transfer = link.as_ref().and_then(|link| link.transfer.clone());
-                    let mut future = if context.is_line() {
-                        self.send(to, context, transfer, LineParams::new(&call.params))
-                    } else {
-                        self.send(to, context, transfer, ClientParams::new(&call.params, client))
-                    };
+                    let mut future = self.send(to, context, transfer);
                     if self.history.saw_outage() {
                         let (pool, is_released) =
                             (self.pool, Arc::clone(is_released.insert(Arc::<AtomicBool>::default())));
@@ -249,9 +237,8 @@ impl<'a, T: Transport> Race<'a, T> {
         to: Destination,
         context: CallContext,
         transfer: Option<Arc<Transfer>>,
-        params: impl Serialize + Send + 'a,
     ) -> BoxFuture<'a, AttemptResult> {
-        let (transport, InferCall { payload, .. }) = (&self.pool.transport, self.call);
+        let (transport, InferCall { params, payload, .. }) = (&self.pool.transport, self.call);
         Box::pin(async move {
             let outbound = Outbound { method: method::INFER, context, params, payload: payload.clone() };
             let reply = match transfer {

@@ -225,11 +225,12 @@ impl Fixture {
     }
 
     fn set_attempts_max(&mut self, attempts_max: u8) {
-        Arc::get_mut(&mut self.pool).unwrap().tries.attempts_max = NonZeroU8::new(attempts_max).unwrap();
+        Arc::make_mut(&mut Arc::get_mut(&mut self.pool).unwrap().tries).attempts_max =
+            NonZeroU8::new(attempts_max).unwrap();
     }
 
     async fn send(&self) -> Result<InferReply, CallError> {
-        self.pool.infer(call(Duration::from_secs(10))).await
+        self.pool.infer(&call(Duration::from_secs(10)), None, None).await
     }
 
     fn asked(&self) -> Vec<NodeId> {
@@ -248,15 +249,7 @@ impl Fixture {
 
 fn call(within: Duration) -> InferCall {
     InferCall {
-        params: InferParams {
-            model: add(),
-            version: None,
-            inputs: Vec::new(),
-            outputs: Vec::new(),
-            parameters: BTreeMap::new(),
-            task: None,
-            classification: Default::default(),
-        },
+        params: InferParams::new(add()),
         payload: PayloadBuilder::new(),
         deadline: Instant::now() + within,
         context: CallContext::default(),
@@ -362,7 +355,7 @@ async fn a_node_whose_connection_was_lost_in_silence_is_dialled_until_the_deadli
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_is_not_repeated_after_a_loss() {
     let fixture = Fixture::with([("press", Manner::Breaks(Duration::from_millis(1))), ("weld", QUICK)]);
-    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let error = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Lost { attempts: 1, node, .. } if node == id("press")), "{error:?}");
     assert_eq!(fixture.asked(), [id("press")]);
 }
@@ -370,7 +363,7 @@ async fn a_call_of_a_session_is_not_repeated_after_a_loss() {
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_moves_on_when_its_node_is_away() {
     let fixture = Fixture::with([("press", Manner::Away), ("weld", QUICK)]);
-    let reply = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap();
+    let reply = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
 }
 
@@ -379,7 +372,7 @@ async fn a_call_of_a_session_does_not_leave_its_node_because_that_is_busy() {
     let fixture = Fixture::with([("press", Manner::Fails(FaultCode::Busy)), ("weld", QUICK)]);
     let session = of_session(&["press", "weld"]);
     for _ in 0..3 {
-        let error = fixture.pool.infer(session.clone()).await.unwrap_err();
+        let error = fixture.pool.infer(&session.clone(), None, None).await.unwrap_err();
         assert!(matches!(error, CallError::AllBusy { nodes: 1, .. }), "{error:?}");
     }
     assert_eq!(fixture.asked(), [id("press"); 3]);
@@ -389,11 +382,11 @@ async fn a_call_of_a_session_does_not_leave_its_node_because_that_is_busy() {
 async fn the_state_of_a_session_is_looked_for_where_it_may_have_begun() {
     // It began before the press came.
     let fixture = Fixture::with([("press", Manner::HasNoState), ("weld", QUICK)]);
-    let reply = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap();
+    let reply = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
 
     let fixture = Fixture::with([("press", Manner::HasNoState), ("weld", Manner::HasNoState)]);
-    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let error = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap_err();
     let CallError::Refused { fault, attempts: 2, .. } = error else { panic!("{error:?}") };
     assert_eq!(fault.code, FaultCode::SequenceLost);
     assert_eq!(fixture.asked(), [id("press"), id("weld")]);
@@ -403,10 +396,10 @@ async fn the_state_of_a_session_is_looked_for_where_it_may_have_begun() {
 async fn a_session_is_not_called_lost_while_its_node_is_only_ejected() {
     let fixture = Fixture::with([("press", Manner::Breaks(Duration::ZERO)), ("weld", Manner::HasNoState)]);
     let session = of_session(&["press", "weld"]);
-    let error = fixture.pool.infer(session.clone()).await.unwrap_err();
+    let error = fixture.pool.infer(&session.clone(), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Lost { .. }), "{error:?}");
     // The press is ejected, and may still have the state: to come again is all that is left to do.
-    let error = fixture.pool.infer(session.clone()).await.unwrap_err();
+    let error = fixture.pool.infer(&session.clone(), None, None).await.unwrap_err();
     assert!(
         matches!(&error, CallError::NoNode { reason, .. } if reason.contains("press is ejected")),
         "{error:?}"
@@ -416,7 +409,7 @@ async fn a_session_is_not_called_lost_while_its_node_is_only_ejected() {
     let now = Instant::now().into_std();
     let dead = Candidate { standing: Standing::Down, ..candidate("press") };
     fixture.pool.balancer().update(vec![dead, candidate("weld")], now);
-    let error = fixture.pool.infer(session).await.unwrap_err();
+    let error = fixture.pool.infer(&session, None, None).await.unwrap_err();
     assert_eq!(error.fault().code, FaultCode::SequenceLost);
 }
 
@@ -425,7 +418,7 @@ async fn all_tries_share_one_deadline() {
     let fixture =
         Fixture::with([("press", Manner::Breaks(Duration::from_millis(700))), ("weld", Manner::Silent)]);
     let start = Instant::now();
-    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let error = fixture.pool.infer(&call(Duration::from_secs(1)), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 2, executed: Executed::Maybe }), "{error:?}");
     // And a moment for the last node's word, whether it has begun.
     assert!((1_020..1_030).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
@@ -438,7 +431,7 @@ async fn all_tries_share_one_deadline() {
 #[tokio::test(start_paused = true)]
 async fn a_deadline_that_has_passed_sends_nothing() {
     let fixture = Fixture::with([("press", QUICK)]);
-    let error = fixture.pool.infer(call(Duration::ZERO)).await.unwrap_err();
+    let error = fixture.pool.infer(&call(Duration::ZERO), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 0, executed: Executed::No }), "{error:?}");
     assert!(fixture.asked().is_empty());
 }
@@ -448,7 +441,8 @@ async fn a_cancelled_call_is_taken_back_and_frees_its_place() {
     let fixture = Fixture::with([("press", Manner::Silent)]);
     let pool = Arc::clone(&fixture.pool);
     let mut calls = tokio::task::JoinSet::new();
-    let handle = calls.spawn(async move { pool.infer(call(Duration::from_secs(60))).await.map(drop) });
+    let handle =
+        calls.spawn(async move { pool.infer(&call(Duration::from_secs(60)), None, None).await.map(drop) });
     while fixture.network.open.load(Relaxed) == 0 {
         tokio::task::yield_now().await;
     }
@@ -518,7 +512,7 @@ async fn an_unknown_model_no_node_and_all_busy_are_told_apart() {
     let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
     let mut unknown = call(Duration::from_secs(1));
     unknown.params.model = "subtract".parse().unwrap();
-    assert!(matches!(fixture.pool.infer(unknown).await, Err(CallError::UnknownModel { .. })));
+    assert!(matches!(fixture.pool.infer(&unknown, None, None).await, Err(CallError::UnknownModel { .. })));
 
     let fixture = Fixture::with([("press", Manner::Away), ("weld", Manner::Away)]);
     let error = fixture.send().await.unwrap_err();
@@ -588,6 +582,6 @@ async fn the_future_of_a_call_is_small() {
     let fixture = Fixture::with([("press", QUICK)]);
     let call = call(Duration::from_secs(1));
     // It is copied into its box, and mimalloc's fast path ends at this size.
-    let size = size_of_val(&race::run(&fixture.pool, &fixture.pool.tries, &call, None));
+    let size = size_of_val(&race::run(&fixture.pool, Arc::default(), &call, None));
     assert!(size <= 1_024, "{size} bytes");
 }

@@ -8,16 +8,18 @@
 //! hedge would occupy a second node for a long time. Its latency is measured per token, because lengths vary.
 
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
-use futures_util::{StreamExt as _, stream, stream::BoxStream};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use lineside_mesh::{CallFailure, Item, Mesh, Outbound};
 use lineside_wire::{
-    BEGUN_TOKENS_MAX, CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams,
-    NodeId, Parameters, PayloadBuilder, TextBegun, decode_part, line::YieldedItem, method, wall_clock,
+    BEGUN_TOKENS_MAX, CallContext, Executed, Fault, FaultCode, GeneratedItem, InferParams, NodeId,
+    PayloadBuilder, TextBegun, decode_part, method, wall_clock,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
@@ -54,41 +56,18 @@ impl Pool<Mesh> {
     ///
     /// # Errors
     /// No peer sent a token in time.
-    pub async fn generate(&self, call: TextCall) -> Result<TextStream, CallError> {
-        self.generate_excluding(call, Vec::new()).await
-    }
-
-    /// Runs like [`Self::generate`], but never on the `excluded` peers, not even after a failover.
-    ///
-    /// # Errors
-    /// See [`Self::generate`].
-    pub async fn generate_excluding(
-        &self,
-        mut call: TextCall,
-        excluded: Vec<NodeId>,
-    ) -> Result<TextStream, CallError> {
+    pub async fn generate(&self, mut call: TextCall) -> Result<TextStream, CallError> {
         self.budget.deposit(Instant::now().into_std());
         // A node that resumes must sample the same tokens, and put the same date in the prompt.
         call.params.seed.get_or_insert_with(rand::random);
         call.params.asked_at.get_or_insert_with(unix_seconds);
         let mut history = History::new(&call.context, self.tries.attempts_max);
-        let (first, mut current) = self.open_stream(&call, &excluded, None, &mut history).await?;
+        let (first, mut current) = self.open_stream(&call, None, &mut history).await?;
         let (node, attempts, failures) =
             (current.node, current.attempts, std::mem::take(&mut current.failures));
         let predictions = current.lease.as_ref().map(|lease| lease.predictions);
-        // A node of an earlier release emits tool calls as plain text. A node that resumes must then do the same, or
-        // the caller would get part of a tool call twice.
-        let GenerateParams { model, version, tool_calls, .. } = &mut call.params;
-        *tool_calls = *tool_calls && !self.balancer.ignores_schemas(node, model, *version);
-        let generation = Generation {
-            pool: self.clone(),
-            call,
-            excluded,
-            history,
-            current,
-            tokens_since_resume: 0,
-            resumes: 0,
-        };
+        let generation =
+            Generation { pool: self.clone(), call, history, current, tokens_since_resume: 0, resumes: 0 };
         let (first, generation) = generation.record(first);
         let items = stream::once(async move { Ok((node, first)) })
             .chain(stream::unfold(generation, Generation::next));
@@ -101,12 +80,11 @@ impl Pool<Mesh> {
     async fn open_stream(
         &self,
         call: &TextCall,
-        excluded: &[NodeId],
         failed: Option<(Lease, CallFailure)>,
         history: &mut History,
     ) -> Result<(GeneratedItem, PeerStream), CallError> {
         let mut model_failures = Vec::new();
-        let next = self.try_peers(call, excluded, failed, history, &mut model_failures).await;
+        let next = self.try_peers(call, failed, history, &mut model_failures).await;
         for lease in model_failures {
             // If another peer succeeded, the request was not at fault.
             if next.is_ok() {
@@ -121,7 +99,6 @@ impl Pool<Mesh> {
     async fn try_peers(
         &self,
         call: &TextCall,
-        excluded: &[NodeId],
         mut failed: Option<(Lease, CallFailure)>,
         history: &mut History,
         model_failures: &mut Vec<Lease>,
@@ -136,7 +113,7 @@ impl Pool<Mesh> {
             if deadline <= now {
                 return Err(history.timeout_error(Executed::No));
             }
-            let lease = match self.lease_for_text(call, excluded, history, why == Why::Repeat, now) {
+            let lease = match self.lease_for_text(call, history, why == Why::Repeat, now) {
                 Ok(_) if why == Why::Moved && call.params.begun.is_none() && !self.try_reroute(history) => {
                     return Err(history.clone().denied(&error_params(call)));
                 }
@@ -176,7 +153,6 @@ impl Pool<Mesh> {
     fn lease_for_text(
         &self,
         call: &TextCall,
-        excluded: &[NodeId],
         history: &History,
         may_reuse_peer: bool,
         now: Instant,
@@ -184,9 +160,9 @@ impl Pool<Mesh> {
         if history.is_exhausted() {
             return Err(NoLease::Exhausted);
         }
-        let wanted = wanted_model(call);
+        let wanted = Wanted::Model(&call.params.model, call.params.version);
         let now = now.into_std();
-        let tried = &[history.tried(), excluded].concat();
+        let tried = history.tried();
         let shape = CallShape {
             size: SizeClass::TOKEN,
             time_left: Some(call.patience),
@@ -205,7 +181,7 @@ impl Pool<Mesh> {
             return self.balancer.lease_not_full(wanted, tried, shape, now);
         }
         match lease(call.context.affinity.as_deref(), tried) {
-            Err(NoLease::Exhausted) if may_reuse_peer => lease(None, excluded),
+            Err(NoLease::Exhausted) if may_reuse_peer => lease(None, &[]),
             result => result,
         }
     }
@@ -221,7 +197,6 @@ impl Pool<Mesh> {
         let to = destination(&lease);
         let attempt = history.begin(to.node);
         let (params, prompt) = call.params.to_send(&call.prompt);
-        let has_tokens_in_payload = params.begun.as_ref().is_some_and(|begun| 0 < begun.tokens_behind);
         let mut payload = PayloadBuilder::new();
         payload.push(prompt);
         let outbound = Outbound {
@@ -269,18 +244,9 @@ impl Pool<Mesh> {
                 };
                 Start::Streaming(first, Box::new(rest))
             }
-            // The node's release cannot resume, and has restarted the generation from the beginning.
+            // The node has other model files, and has restarted the generation from the beginning.
             Ok(_) => Start::Failed(lease, cannot_resume(to.node)),
-            Err(failure) => match *failure {
-                // The tokens of a long generation follow the prompt in the payload. An earlier release takes them for
-                // part of the prompt, and rejects it.
-                CallFailure::Fault { fault, .. }
-                    if has_tokens_in_payload && fault.code == FaultCode::InvalidParams =>
-                {
-                    Start::Failed(lease, cannot_resume(to.node))
-                }
-                failure => Start::Failed(lease, failure),
-            },
+            Err(failure) => Start::Failed(lease, *failure),
         }
     }
 
@@ -310,7 +276,7 @@ impl Pool<Mesh> {
             Next::RetryElsewhere | Next::Wait => (Why::Opinion, Duration::ZERO),
         };
         let now = Instant::now().into_std();
-        let wanted_model = wanted_model(call);
+        let wanted_model = Wanted::Model(&call.params.model, call.params.version);
         // Resuming generates no token twice, so it bypasses the overload check and the budget. A retry after a crash
         // adds no load either, and bypasses the overload check.
         let has_room = || has_died || !self.balancer.is_overloaded(wanted_model, now);
@@ -325,7 +291,7 @@ impl Pool<Mesh> {
 }
 
 fn cannot_resume(node: NodeId) -> CallFailure {
-    let message = "it cannot resume a generation that another node started, or not one this long";
+    let message = "it cannot resume a generation that another node started";
     let fault = Fault::new(FaultCode::ModelUnavailable, message);
     CallFailure::Fault { node, fault, report: None }
 }
@@ -343,7 +309,6 @@ struct Generation {
     pool: Pool<Mesh>,
     /// The call, updated with the tokens so far so that another peer can resume it.
     call: TextCall,
-    excluded: Vec<NodeId>,
     history: History,
     current: PeerStream,
     tokens_since_resume: usize,
@@ -391,8 +356,7 @@ impl Generation {
         self.resumes += 1;
         self.tokens_since_resume = 0;
         let failed = Some((lease, failure));
-        let (item, current) =
-            self.pool.open_stream(&self.call, &self.excluded, failed, &mut self.history).await?;
+        let (item, current) = self.pool.open_stream(&self.call, failed, &mut self.history).await?;
         self.current = current;
         Ok(item)
     }
@@ -443,12 +407,11 @@ impl PeerStream {
             self.report(Outcome::Late);
             return Err(StreamError::Timeout);
         };
-        let encoded = item.as_ref().and_then(|item| item.as_ref().ok()).map(|item| item.item.clone());
         match decode_item(item, self.node) {
             Ok(item) if item.end.is_some() => {
                 let took = self.started_at.elapsed() / self.tokens.max(1);
                 if let Some(lease) = &mut self.lease {
-                    lease.has_yielded = encoded.is_some_and(|encoded| YieldedItem::is_in(&encoded));
+                    lease.has_yielded = item.yielded_to_line;
                     if TIMED_TOKENS_MIN <= self.tokens {
                         self.balancer.record_generation(lease, took, Instant::now().into_std());
                     }
@@ -486,28 +449,9 @@ fn decode_item(
     decode_part(&item.item).map_err(|fault| invalid(fault.message))
 }
 
-/// Returns what the call requires of a node. A node of an earlier release may start a generation with tool calls, but
-/// not resume one: it would resend as text what the caller already has as tool calls.
-fn wanted_model(call: &TextCall) -> Wanted<'_> {
-    let GenerateParams { model, version, tool_calls, begun, .. } = &call.params;
-    if call.has_schema || (*tool_calls && begun.is_some()) {
-        Wanted::ModelWithSchema(model, *version)
-    } else {
-        Wanted::Model(model, *version)
-    }
-}
-
 /// Returns parameters that only name the model, for the errors of [`History`].
 fn error_params(call: &TextCall) -> InferParams {
-    InferParams {
-        model: call.params.model.clone(),
-        version: call.params.version,
-        inputs: Vec::new(),
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task: None,
-        classification: BTreeMap::new(),
-    }
+    InferParams { version: call.params.version, ..InferParams::new(call.params.model.clone()) }
 }
 
 fn unix_seconds() -> u64 {

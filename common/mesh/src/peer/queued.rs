@@ -2,8 +2,7 @@
 
 use std::{ops::RangeInclusive, sync::Arc};
 
-use lineside_certs::roles;
-use lineside_wire::{Empty, EncodedFrame, Fault, FaultCode, RequestId};
+use lineside_wire::{EncodedFrame, Fault, FaultCode, RequestId};
 use tokio::time::Instant;
 
 use super::{CallGuard, Peer, await_response, finish};
@@ -31,12 +30,8 @@ impl Peer {
         }
         let _guard = CallGuard::begin(&self.calls_in_flight);
         let (enqueued_at, has_deadline) = (Instant::now(), transfer.demand.deadline.is_some());
-        let is_dedicated = transfer.demand.has_large_payload() || self.orders_responses().await;
         let sender = Sender::begin(&self.link, transfer, self.connection.min_rtt()).await;
         let mut sender = sender.map_err(|late| self.rejection(late))?;
-        if !is_dedicated {
-            return self.call(call).await;
-        }
         // The peer counts the timeout from the frame's arrival.
         if has_deadline && let Some(timeout_us) = &mut call.context.timeout_us {
             *timeout_us = timeout_us.saturating_sub(enqueued_at.elapsed().as_micros() as u64);
@@ -44,13 +39,6 @@ impl Peer {
         let id = self.shared.next_id();
         self.signals.call.notify_one();
         self.outcome(self.send_in_slices(id, call.frame(id), &mut sender).await)
-    }
-
-    /// Returns whether the peer has links. One of an earlier release sends its streams in turn, so that all responses of
-    /// a burst would be late. The shared stream keeps them in order.
-    async fn orders_responses(&self) -> bool {
-        let ask = || async { self.call(Outbound::new(roles::MEMBER_LINKS, Empty {})).await.is_ok() };
-        *self.has_links.get_or_init(ask).await
     }
 
     async fn send_in_slices(

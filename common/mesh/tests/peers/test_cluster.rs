@@ -246,7 +246,6 @@ impl Service for Echo {
 }
 
 /// 256 members with ten models each.
-#[expect(deprecated, reason = "what is received has both names")]
 pub(crate) fn full_cluster() -> MembersResult {
     let tensor = |name: &str, i: u32| TensorSpec {
         name: format!("{name}_feature_map_{i}"),
@@ -268,7 +267,6 @@ pub(crate) fn full_cluster() -> MembersResult {
             software: "0.1.0".to_owned(),
             http: Some(address),
             gateway: true,
-            door: true,
             epoch: 1 << 40,
             revision: 1 << 40,
             load: LoadReport { running: 4, queued: 60, slots: 4, limit: 0, call_us: 0 },

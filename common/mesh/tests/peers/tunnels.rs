@@ -109,7 +109,7 @@ async fn who_may_not_or_cannot_open_a_tunnel_is_told_what_to_do() {
     let client = cluster.caller(Role::Client, "plc");
     for (from, method, code, words) in [
         (&client, method::JOBS_ENGINE_CONNECT, FaultCode::PermissionDenied, "lineside certs roles"),
-        // As a member of an earlier release answers.
+        // A method that the member lacks.
         (&gateway, "jobs.later.connect", FaultCode::MethodNotFound, "upgrade it"),
     ] {
         let refused = from.mesh.tunnel(press.destination(), Outbound::new(method, Empty {})).await;

@@ -38,15 +38,7 @@ pub(crate) fn examples() -> Vec<(&'static str, Vec<u8>)> {
         batch: 1,
     };
     let (inputs, payload) = join_tensors(&[floats("a", &[1.0, 2.0]), floats("b", &[0.5, -1.0])]);
-    let params = InferParams {
-        model: "add".parse().unwrap(),
-        version: None,
-        inputs,
-        outputs: Vec::new(),
-        parameters: BTreeMap::new(),
-        task: None,
-        classification: Default::default(),
-    };
+    let params = InferParams { inputs, ..InferParams::new("add".parse().unwrap()) };
     let (outputs, sum) = join_tensors(&[floats("sum", &[1.5, 1.0])]);
     let result = InferResult {
         model: "add".parse().unwrap(),
@@ -132,13 +124,11 @@ pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
         ("note", Parameter::Text("shift 2".into())),
     ];
     let params = InferParams {
-        model: "surface-defects.v2".parse().unwrap(),
         version: Some(ModelVersion(12)),
         inputs,
         outputs: vec!["scores".into()],
         parameters: parameters.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
-        task: None,
-        classification: Default::default(),
+        ..InferParams::new("surface-defects.v2".parse().unwrap())
     };
     let context = CallContext {
         timeout_us: Some(u64::MAX),

@@ -80,15 +80,7 @@ pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> R
         return Err(invalid(format!("there are more than {PARAMETERS_MAX} parameters")));
     }
     let Settings { timeout, priority, session, affinity } = Settings::take(&mut parameters)?;
-    let params = InferParams {
-        model: model.name.clone(),
-        version,
-        inputs,
-        outputs: Vec::new(),
-        parameters,
-        task: None,
-        classification: BTreeMap::new(),
-    };
+    let params = InferParams { version, inputs, parameters, ..InferParams::new(model.name.clone()) };
     let made = payload.length();
     let wants = Wants::default();
     Ok(InferRequest {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelInfo, Parameters, PayloadBuilder, Tensor, TensorSpec, bytes_tensor,
+    Datatype, Fault, InferParams, ModelInfo, PayloadBuilder, Tensor, TensorSpec, bytes_tensor,
 };
 
 use super::{Form, InferRequest, Wants, invalid};
@@ -36,15 +36,7 @@ pub fn raw_request(model: &ModelInfo, body: &Bytes) -> Result<InferRequest, Faul
     payload.push(tensor.bytes);
     Ok(InferRequest {
         id: None,
-        params: InferParams {
-            model: model.name.clone(),
-            version: Some(model.version),
-            inputs,
-            outputs: Vec::new(),
-            parameters: Parameters::new(),
-            task: None,
-            classification: Default::default(),
-        },
+        params: InferParams { version: Some(model.version), inputs, ..InferParams::new(model.name.clone()) },
         payload,
         made: 0,
         ignored: Default::default(),

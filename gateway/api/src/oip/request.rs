@@ -263,13 +263,12 @@ fn build_request(
     Ok(InferRequest {
         id: envelope.id,
         params: InferParams {
-            model,
             version,
             inputs: inputs.headers,
             outputs,
             parameters,
-            task: None,
             classification,
+            ..InferParams::new(model)
         },
         payload: inputs.payload,
         made: inputs.allocated_bytes,

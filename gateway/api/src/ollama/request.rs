@@ -160,10 +160,7 @@ impl<'a> Request<'a> {
                 "system needs a chat template, and {name} has none: put it into `prompt`"
             )));
         }
-        let is_current = model.revision > 0;
-        let mut reasoning_effort = self.reasoning_effort(model, has_route)?;
-        // Older nodes support only the chat template's `enable_thinking` variable.
-        let disables_thinking = reasoning_effort.take_if(|effort| *effort == "none" && !is_current);
+        let reasoning_effort = self.reasoning_effort(model, has_route)?;
         Ok(GenerationOptions {
             max_tokens: options.num_predict.or(options.max_tokens).filter(|max| *max > 0),
             sampling: read(json)?,
@@ -174,7 +171,6 @@ impl<'a> Request<'a> {
             stop: options.stop,
             response_format: format.map(response_format).transpose()?,
             logprobs: (logprobs == Some(true)).then(|| top_logprobs.unwrap_or(0)),
-            chat_template_kwargs: disables_thinking.map(|_| raw_json(&json!({"enable_thinking": false}))),
             reasoning_effort,
             separates_reasoning: matches!(self.prompt(model), Some(Prompt::Chat { .. })),
             may_drop_tools: true,

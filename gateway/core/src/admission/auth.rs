@@ -28,8 +28,6 @@ use lineside_jobs::Owner;
 use lineside_wire::{ApiKey, Fault, FaultCode, KeyLimit, Role, method};
 use tokio::sync::watch;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use super::compat::{LoginCode, LoginParams, Operator};
 use super::{
     egress::Egress,
     limit::{Batch, ClientKey, Limiter, NameHasher, address_key, machine_key},
@@ -44,7 +42,7 @@ pub use delegation::{Delegation, KeyRequest};
 use keyless::Sender;
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
-pub use login_call::{LoginRequest, LoginResponse};
+pub use login_call::{LoginParams, LoginResult};
 pub use permission::Permission;
 use permission::UI_ACTIONS;
 pub(crate) use ring::KeyRing;
@@ -175,7 +173,7 @@ impl Auth {
 
     fn install_keys(&self, keys: impl Iterator<Item = (ApiKey, Option<KeyLimit>)>) {
         let _guard = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = KeyRing::with_limits(keys, &self.keys.load());
+        let next = KeyRing::new(keys, &self.keys.load());
         self.keys.store(Arc::new(next));
         self.keys_changed.send_modify(|changes| *changes += 1);
     }

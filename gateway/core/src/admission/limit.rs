@@ -56,9 +56,6 @@ pub use shares::Client;
 pub(crate) use shares::{Overload, Shares};
 use store::{Bucket, BucketStore, Charge};
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use super::compat::Left;
-
 /// Maximum number of buckets per limiter, about 10 MB. Further clients share one bucket until idle ones are evicted.
 const CLIENTS_MAX: usize = 100_000;
 
@@ -349,7 +346,7 @@ impl<C: Clock + Clone> Limits<C> {
     ///
     /// `key_limiter` replaces the default `client` limiter. `model_key` maps a model name to its key; its second
     /// argument tests whether a key already has a bucket.
-    pub(crate) fn charge_in_batch(
+    pub(crate) fn charge(
         &self,
         client: ClientKey,
         key_limiter: Option<&Limiter<C>>,

@@ -61,16 +61,14 @@ impl Kind {
     /// `None` unless the node that describes `model` allows chunks for this task.
     pub(super) fn of(model: &ModelInfo, task: Option<Task>) -> Option<Self> {
         let engine = model.engine.as_deref()?;
-        // A node of 0.5.0 allows chunks of tensors and tables without a proof that their rows are independent.
-        let is_trusted = chunks::independent_rows(engine).is_some();
         let Some(task) = task else {
-            return chunks::tensor_bytes(engine).filter(|_| is_trusted).map(|_| Self::Tensors);
+            return chunks::tensor_bytes(engine).map(|_| Self::Tensors);
         };
         match TaskSpec::of(model, task).filter(|_| chunks::allows_task(engine))?.section {
             TaskInfo::EMBED => Some(Self::Embed),
             TaskInfo::CLASSIFY => Some(Self::Classify),
             TaskInfo::RERANK => Some(Self::Rerank),
-            TaskInfo::TABLE if is_trusted => Some(Self::Table),
+            TaskInfo::TABLE => Some(Self::Table),
             _ => None,
         }
     }

@@ -89,7 +89,12 @@ impl Nodes {
 }
 
 impl InferenceBackend for Nodes {
-    fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
+    fn infer<'a>(
+        &'a self,
+        call: &'a InferCall,
+        _: &'a lineside_balancer::Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        let call = call.clone();
         Box::pin(self.run(call))
     }
 }
@@ -157,15 +162,7 @@ fn strings(name: &str, texts: &[String]) -> Tensor {
 
 fn call(task: Option<Task>, inputs: &[Tensor]) -> InferCall {
     let (inputs, payload) = join_tensors(inputs);
-    let params = InferParams {
-        model: "m".parse().unwrap(),
-        version: None,
-        inputs,
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task,
-        classification: Default::default(),
-    };
+    let params = InferParams { inputs, task, ..InferParams::new("m".parse().unwrap()) };
     InferCall { params, payload, deadline: Instant::now() + TIMEOUT, context: CallContext::default() }
 }
 

@@ -4,8 +4,8 @@ use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey};
 use lineside_diagnosis::redundancy::MachineLosses;
 use lineside_wire::{
-    DesiredModel, Fault, FaultCode, KeyLimit, ModelName, ModelVersion, NodeId, Rate, RollbackParams,
-    RollbackResult, versions::DesiredPage,
+    DesiredResult, Fault, FaultCode, KeyLimit, ModelName, ModelVersion, NodeId, RollbackParams,
+    RollbackResult,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -27,20 +27,6 @@ pub trait Management: Sync {
     /// Creates a key that expires at `end` at the latest, in seconds since 1970.
     fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey>;
 
-    /// Like [`Self::create_key`], with the exact `rate` of which the order has the next whole number.
-    fn create_key_with_rate(
-        &self,
-        order: ApiKeyOrder,
-        rate: Option<Rate>,
-        end: u64,
-        by: String,
-    ) -> FaultFuture<'_, WholeApiKey> {
-        if rate.is_some_and(|rate| rate != rate.rounded_up().into()) {
-            return unsupported("this gateway creates only keys with a whole rate per second");
-        }
-        self.create_key(order, end, by)
-    }
-
     /// Sets the rate limit of a key. `None` gives it the gateway's.
     fn update_key(&self, _id: ApiKeyId, _limit: Option<KeyLimit>, _by: String) -> FaultFuture<'_, ()> {
         unsupported("this gateway cannot update keys")
@@ -49,17 +35,8 @@ pub trait Management: Sync {
     /// Revokes a key. Succeeds if the key is already gone.
     fn revoke_key(&self, id: ApiKeyId, by: String) -> FaultFuture<'_, ()>;
 
-    /// Returns the versions of a model and their history, if a member that distributes models has had it.
-    fn desired(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, Option<DesiredModel>>;
-
-    /// Like [`Self::desired`], with the outcomes of the model's canaries.
-    fn desired_page(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, DesiredPage> {
-        Box::pin(async move {
-            let mut page = DesiredPage::default();
-            page.models.extend(self.desired(model, deadline).await?);
-            Ok(page)
-        })
-    }
+    /// Returns the versions of a model with their history, and the outcomes of its canaries.
+    fn desired(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, DesiredResult>;
 
     /// Puts another version into service.
     fn rollback(

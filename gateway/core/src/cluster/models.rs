@@ -2,7 +2,7 @@
 
 use lineside_balancer::InferCall;
 use lineside_wire::{
-    CallContext, Fault, FaultCode, InferParams, ModelInfo, ModelName, ModelState, ModelVersion, Parameters,
+    CallContext, Fault, FaultCode, InferParams, ModelInfo, ModelName, ModelState, ModelVersion,
     PayloadBuilder, Standing, Task, TaskSpec, versions::explain,
 };
 use tokio::time::{Instant, timeout_at};
@@ -64,18 +64,10 @@ pub fn awaits_first_load(model: &ModelInfo) -> bool {
 ///
 /// A load command would reach every node, including those where an operator has unloaded the model.
 pub async fn load_on_demand(cluster: &dyn Cluster, model: &ModelInfo, deadline: Instant) -> bool {
-    let params = InferParams {
-        model: model.name.clone(),
-        version: Some(model.version),
-        inputs: Vec::new(),
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task: None,
-        classification: Default::default(),
-    };
+    let params = InferParams { version: Some(model.version), ..InferParams::new(model.name.clone()) };
     let call =
         InferCall { params, payload: PayloadBuilder::new(), deadline, context: CallContext::default() };
-    let outcome = timeout_at(deadline, cluster.infer(call)).await;
+    let outcome = timeout_at(deadline, cluster.infer(&call, &lineside_balancer::Transit::default())).await;
     outcome.is_ok_and(|outcome| outcome.err().is_none_or(|error| error.attempts() > 0))
 }
 

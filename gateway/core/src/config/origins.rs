@@ -61,7 +61,7 @@ pub fn is_origin_pattern(entry: &str) -> bool {
     let is_pattern = scheme.is_none_or(|scheme| consists_of(scheme, "+-."))
         && (host == "*" || consists_of(host.trim_prefix("*."), ".-_:"))
         && port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
-    // Released versions take any of these characters, and a gateway must still start with their settings.
+    // Stored settings may have any of these characters, and a gateway must still start with them.
     entry.len() <= ENTRY_BYTES_MAX && (is_pattern || consists_of(entry, ".-:[]"))
 }
 

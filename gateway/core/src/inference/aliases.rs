@@ -6,8 +6,8 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::{Field, GenerationOptions, Stops, fields::check, shared_fields::STRUCTURED_FIELDS};
 use crate::{
-    dispatch::document::format_kind,
     errors::{excerpt, invalid},
+    inference::document::format_kind,
     json::{bounded::List, lenient::whole},
 };
 

@@ -4,11 +4,10 @@ use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 
 use bytes::Bytes;
 use lineside_wire::Fault;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::{
-    dispatch::document::{Document, REPEAT_LAST_N, format_kind, is_empty},
     errors::{excerpt, invalid},
     inference::{GenerationOptions, Prompt},
     json::bounded::{List, Object},
@@ -22,6 +21,61 @@ const BAN: f64 = -100.0;
 
 static NO_THINKING: LazyLock<Box<RawValue>> =
     LazyLock::new(|| RawValue::from_string(r#"{"enable_thinking":false}"#.to_owned()).expect("it is JSON"));
+
+/// The window of `repeat_penalty` in llama.cpp and Ollama, in tokens.
+const REPEAT_LAST_N: i64 = 64;
+
+/// Returns the `type` of a `response_format`, or nothing for an invalid one, which the node reports.
+pub(super) fn format_kind(format: &RawValue) -> String {
+    #[derive(Deserialize)]
+    struct Format {
+        #[serde(rename = "type")]
+        kind: String,
+    }
+    serde_json::from_str::<Format>(format.get()).map(|format| format.kind).unwrap_or_default()
+}
+
+/// Whether `json` is `[]` or `{}`.
+fn is_empty(json: &RawValue) -> bool {
+    json.get().strip_prefix(['[', '{']).is_some_and(|rest| rest.trim_start().len() == 1)
+}
+
+/// A prompt and its options, as nodes read them. Neutral values are omitted.
+#[derive(Default, Serialize)]
+pub(super) struct Document<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prompt: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tools: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tool_choice: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_format: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chat_template_kwargs: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    presence_penalty: Option<f32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frequency_penalty: Option<f32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeat_last_n: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    logit_bias: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parallel_tool_calls: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    continue_final_message: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    add_generation_prompt: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reasoning_effort: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reasoning_format: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    may_drop: Vec<&'static str>,
+}
 
 impl<'a> Document<'a> {
     /// Builds the document. `may_reason` is whether the model reasons, or has a route to one that might.
@@ -72,7 +126,7 @@ impl<'a> Document<'a> {
         // A model that does not reason has one response for every effort, as in llama.cpp and vLLM.
         let effort = options.reasoning_effort.as_deref().filter(|effort| !effort.is_empty());
         self.reasoning_effort = effort.filter(|_| may_reason).map(Cow::Borrowed);
-        // A node of revision 0 does not report that its model reasons, but passes this variable to the template.
+        // A template whose reasoning syntax is not recognised may still have this variable.
         let no_thinking = (!may_reason && effort == Some("none")).then(|| &**NO_THINKING);
         self.chat_template_kwargs = options.chat_template_kwargs.as_deref().or(no_thinking);
         self.reasoning_format = options.separates_reasoning.then_some("separate");
@@ -96,11 +150,6 @@ impl<'a> Document<'a> {
     /// Whether the model may call tools.
     pub(super) fn has_tools(&self) -> bool {
         self.tools.is_some() && !self.chooses(&["none"])
-    }
-
-    /// Whether the document constrains the response, which only some nodes support.
-    pub(super) fn has_schema(&self) -> bool {
-        self.response_format.is_some_and(|format| format_kind(format) != "text") || self.requires_call()
     }
 
     fn requires_call(&self) -> bool {
@@ -193,8 +242,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a chat document's fields other than `messages`, and the option in it that older nodes lack, if any.
-    fn chat(tools: &str, options: &str, may_reason: bool) -> Result<(Value, Option<&'static str>), Fault> {
+    /// Returns a chat document's fields other than `messages`.
+    fn chat(tools: &str, options: &str, may_reason: bool) -> Result<Value, Fault> {
         let raw = |json| serde_json::from_str::<&RawValue>(json).unwrap();
         let options = GenerationOptions::parse(options.as_bytes()).unwrap();
         let options = GenerationOptions { may_drop_tools: true, ..options };
@@ -202,7 +251,7 @@ mod tests {
         let json = Document::new(&prompt, &options, may_reason)?.json();
         let mut members: Value = serde_json::from_slice(&json).unwrap();
         members.as_object_mut().unwrap().remove("messages");
-        Ok((members, serde_json::from_slice::<Document<'_>>(&json).unwrap().newer_option()))
+        Ok(members)
     }
 
     #[test]
@@ -219,7 +268,7 @@ mod tests {
     fn neutral_values_are_left_out() {
         let options = r#"{"presence_penalty": 0, "frequency_penalty": 0.0, "logit_bias": {"7": 0}, "repeat_penalty": 1,
             "repeat_last_n": 9, "parallel_tool_calls": false, "reasoning_effort": "high"}"#;
-        assert_eq!(chat("[ ]", options, false), Ok((json!({}), None)));
+        assert_eq!(chat("[ ]", options, false), Ok(json!({})));
     }
 
     #[test]
@@ -227,11 +276,11 @@ mod tests {
         let messages = serde_json::from_str(r#"[{"role": "user"}, {"role": "assistant"}]"#).unwrap();
         let options = GenerationOptions::parse(br#"{"add_generation_prompt": true}"#).unwrap();
         let document = Document::new(&Prompt::Chat { messages, tools: None }, &options, false).unwrap();
-        assert_eq!((document.add_generation_prompt, document.newer_option()), (Some(true), None));
+        assert_eq!(document.add_generation_prompt, Some(true));
     }
 
     #[test]
-    fn options_reach_the_node_and_name_themselves_as_newer() {
+    fn options_reach_the_node() {
         for (name, value) in [
             ("presence_penalty", json!(0.5)),
             ("frequency_penalty", json!(-0.5)),
@@ -243,23 +292,27 @@ mod tests {
             ("reasoning_effort", json!("low")),
         ] {
             let expected = json!({name: value, "tools": [{}], "may_drop": ["tools"]});
-            assert_eq!(chat("[{}]", &json!({name: value}).to_string(), true), Ok((expected, Some(name))));
+            assert_eq!(chat("[{}]", &json!({name: value}).to_string(), true), Ok(expected));
         }
     }
 
     #[test]
-    fn requests_that_older_nodes_served_still_go_to_them() {
+    fn only_repeat_penalty_has_a_default_window() {
         let window = chat("[]", r#"{"repeat_penalty": 1.1}"#, false);
-        assert_eq!(window, Ok((json!({"repeat_last_n": 64}), None)));
-        assert_eq!(chat("[]", r#"{"repetition_penalty": 1.1}"#, false), Ok((json!({}), None)));
+        assert_eq!(window, Ok(json!({"repeat_last_n": 64})));
+        assert_eq!(chat("[]", r#"{"repetition_penalty": 1.1}"#, false), Ok(json!({})));
+    }
+
+    #[test]
+    fn reasoning_is_switched_off_also_where_none_is_recognised() {
         let off = chat("[]", r#"{"reasoning_effort": "none"}"#, false);
-        assert_eq!(off, Ok((json!({"chat_template_kwargs": {"enable_thinking": false}}), None)));
+        assert_eq!(off, Ok(json!({"chat_template_kwargs": {"enable_thinking": false}})));
     }
 
     #[test]
     fn biases_take_the_forms_of_llama_cpp_but_no_text() {
         let biases = |json: &str| chat("[]", &format!(r#"{{"logit_bias": {json}}}"#), false);
-        let (members, _) = biases("[[7, false], [8, 1], [8, 0.5]]").unwrap();
+        let members = biases("[[7, false], [8, 1], [8, 0.5]]").unwrap();
         assert_eq!(members["logit_bias"], json!({"7": -100.0, "8": 1.5}));
         for json in
             [r#"{"Hello": 1}"#, r#"[["7", 1]]"#, r#"{"7": true}"#, r#"{"7": 1e99}"#, r#"{"-1": 1}"#, "3"]
@@ -269,28 +322,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_keep_to_no_schema_are_asked_only_where_there_is_none() {
-        let requirements = |json: &str| {
-            let document: Document<'_> = serde_json::from_str(json).unwrap();
-            (document.has_schema(), document.has_tools())
+    fn tools_count_unless_the_choice_is_none() {
+        let raw = |json| serde_json::from_str::<&RawValue>(json).ok();
+        let has_tools = |choice| {
+            Document { tools: raw("[{}]"), tool_choice: raw(choice), ..Document::default() }.has_tools()
         };
-        assert_eq!(requirements(r#"{"prompt": "x", "response_format": {"type": "text"}}"#), (false, false));
-        assert_eq!(
-            requirements(r#"{"prompt": "x", "response_format": {"type": "json_object"}}"#),
-            (true, false)
-        );
-        for (choice, expected) in [
-            ("null", (false, true)),
-            (r#""auto""#, (false, true)),
-            (r#""none""#, (false, false)),
-            (r#""required""#, (true, true)),
-            (r#"{"type": "function", "function": {"name": "weld"}}"#, (true, true)),
-        ] {
-            assert_eq!(
-                requirements(&format!(r#"{{"tools": [{{}}], "tool_choice": {choice}}}"#)),
-                expected,
-                "{choice}"
-            );
-        }
+        assert_eq!(["", r#""auto""#, r#""required""#, r#""none""#].map(has_tools), [true, true, true, false]);
     }
 }

@@ -28,10 +28,11 @@ use super::{
 use crate::{
     admission::{auth::Caller, capacity::Permit, egress::Egress},
     cluster::{deadline::shorter, models},
-    dispatch::{InferenceError, conversation::Conversation, document::Document, start_on_cluster},
+    dispatch::{InferenceError, conversation::Conversation, start_on_cluster},
     errors::{REQUEST_TIMEOUT, name_timeout},
     flight::{Flight, source::Source},
     gateway::{Gateway, shared::Shared},
+    inference::document::Document,
     routing::{EdgeCall, TokenStream},
     telemetry::metrics::{Outcome, Pending},
 };
@@ -52,7 +53,6 @@ pub struct GenerationRequest {
     prompt: Bytes,
     conversation: Option<Conversation>,
     /// Whether the response needs constrained decoding, which only some nodes support.
-    has_schema: bool,
     /// The number of concurrent generations per node.
     rows: u32,
     filter: ReasoningFilter,
@@ -120,9 +120,8 @@ impl GenerationRequest {
         let params = options.params(model.name.clone(), version)?;
         let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
-        let has_schema = document.has_schema();
         let rows = model.capabilities.rows;
-        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows, filter })
+        Ok(Self { params, prompt: document.json(), conversation, rows, filter })
     }
 
     /// Returns the JSON document that a node gets as the prompt.
@@ -132,13 +131,17 @@ impl GenerationRequest {
 
     /// Creates a request from params and a prompt document that the client has already encoded.
     pub fn forwarded(params: GenerateParams, prompt: Bytes, models: &[ModelInfo]) -> Self {
+        #[derive(Default, serde::Deserialize)]
+        struct Chat<'a> {
+            #[serde(borrow)]
+            messages: Option<&'a serde_json::value::RawValue>,
+        }
         // The node reports a malformed document.
-        let document = serde_json::from_slice::<Document<'_>>(&prompt).unwrap_or_default();
+        let document = serde_json::from_slice::<Chat<'_>>(&prompt).unwrap_or_default();
         let conversation =
             document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
-        let has_schema = document.has_schema();
         let rows = find(models, Some(params.model.as_str()), None).map_or(0, |(_, text)| text.rows);
-        Self { params, prompt, conversation, has_schema, rows, filter: ReasoningFilter::default() }
+        Self { params, prompt, conversation, rows, filter: ReasoningFilter::default() }
     }
 
     /// Copies the request for another of several choices, with its seed offset by `number`.
@@ -148,7 +151,6 @@ impl GenerationRequest {
             params: GenerateParams { seed, ..self.params.clone() },
             prompt: self.prompt.clone(),
             conversation: self.conversation.clone(),
-            has_schema: self.has_schema,
             rows: self.rows,
             filter: self.filter.clone(),
         }
@@ -275,7 +277,7 @@ impl Generations {
         Box::pin(async move {
             let shared = &self.gateway.shared;
             let permit = permit(shared, &self.caller, self.has_permit)?;
-            let GenerationRequest { params, prompt, conversation, has_schema, rows, filter } = request;
+            let GenerationRequest { params, prompt, conversation, rows, filter } = request;
             let has_images = images::has_images(&prompt)?;
             let (timeout, context) = (self.timeout, self.context.clone());
             let config = shared.config();
@@ -295,7 +297,6 @@ impl Generations {
                 waits_for_reading: timeout.is_none(),
                 context,
                 known_at,
-                has_schema,
             };
             let route = shared.routing.route(model.as_str());
             let started = match &route {

@@ -61,13 +61,11 @@ impl TaskModel {
             byte_length: payload.length() as u64,
         };
         let params = InferParams {
-            model: self.name,
             version: self.version,
             inputs: vec![header],
-            outputs: Vec::new(),
             parameters: input.parameters,
             task: Some(self.task),
-            classification: Default::default(),
+            ..InferParams::new(self.name)
         };
         TensorRequest::new(params, payload)
     }

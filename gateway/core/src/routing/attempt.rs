@@ -182,10 +182,6 @@ impl Attempt<'_> {
         let Some(upstream) = &target.upstream else {
             return Ok(Self { deadline, ..self }.generate_locally(target, call).await?);
         };
-        if let Some(option) = ignored_by_older_release(target, &call.prompt) {
-            let text = format!("{} runs an older release, which ignores {option}: upgrade it", target.name);
-            return Err(Miss::skipped(invalid(text)));
-        }
         let mut context = self.context.clone();
         let span = tracer.trace_call(&target.name, &mut context);
         // A stream holds one event at a time.
@@ -249,19 +245,6 @@ impl Attempt<'_> {
         }
         error.into()
     }
-}
-
-/// Returns an option of the prompt's document that the target, an older Lineside, would neither apply nor reject.
-fn ignored_by_older_release(target: &Target, document: &[u8]) -> Option<&'static str> {
-    #[derive(serde::Deserialize)]
-    struct Options {
-        continue_final_message: Option<bool>,
-        add_generation_prompt: Option<bool>,
-    }
-    target.description.model()?.engine.as_ref()?.text.filter(|text| text.revision == 0)?;
-    let options: Options = serde_json::from_slice(document).ok()?;
-    let continues = (options.continue_final_message == Some(true)).then_some("continue_final_message");
-    continues.or_else(|| (options.add_generation_prompt == Some(false)).then_some("add_generation_prompt"))
 }
 
 fn local_name(target: &Target) -> Result<ModelName, Fault> {

@@ -8,7 +8,7 @@ use lineside_balancer::TextCall;
 use lineside_gateway_upstream::config::{Protocol, TargetConfig};
 use lineside_wire::{
     CallContext, Datatype, Fault, FaultCode, GenerateParams, InferParams, InputMedia, ModelInfo, ModelName,
-    Parameters, PayloadBuilder, Task, TaskSpec, TensorHeader, TensorSpec, bytes_tensor,
+    PayloadBuilder, Task, TaskSpec, TensorHeader, TensorSpec, bytes_tensor,
 };
 use tokio::time::Instant;
 
@@ -123,7 +123,6 @@ async fn generate(attempt: Attempt<'_>, target: &Target) -> Result<String, Fault
         waits_for_reading: false,
         context: CallContext::default(),
         known_at: None,
-        has_schema: false,
     };
     let mut stream = attempt.generate(target, &call).await.map_err(|miss| miss.fault)?;
     while stream.next().await?.is_some() {}
@@ -159,15 +158,7 @@ async fn infer(
     let (inputs, tensors): (Vec<_>, Vec<_>) = inputs.into_iter().unzip();
     let mut payload = PayloadBuilder::new();
     tensors.into_iter().for_each(|tensor| payload.push(tensor));
-    let params = InferParams {
-        model: attempt.route.model.clone(),
-        version: None,
-        inputs,
-        outputs: Vec::new(),
-        parameters: Parameters::new(),
-        task,
-        classification: Default::default(),
-    };
+    let params = InferParams { inputs, task, ..InferParams::new(attempt.route.model.clone()) };
     attempt.infer(target, &params, &payload).await.map(|_| done).map_err(|miss| miss.fault)
 }
 

@@ -200,10 +200,11 @@ impl Metrics {
     pub fn load(&self) -> GatewayLoad {
         let (limited, rejected) = self.keys.unsuccessful.rejections();
         GatewayLoad {
-            limited: Some(limited),
-            rejected: Some(rejected),
-            limited_now: None,
-            rejected_now: None,
+            limited,
+            rejected,
+            limited_now: 0,
+            rejected_now: 0,
+            traffic: Vec::new(),
             inferences: self.attempts.get().saturating_sub(self.failovers.get()),
             in_flight: self.capacity.in_flight.get(),
         }

@@ -41,7 +41,7 @@ pub struct Observation<'a> {
     pub document: Option<(&'a PredictionView<'a>, &'a [u8])>,
     /// The image as it was received.
     pub image: Option<&'a Bytes>,
-    /// How the node ran the model; `None` for an upstream, and for a node of an earlier release.
+    /// How the node ran the model; `None` for an upstream.
     pub execution: Option<&'a ExecutionInfo>,
 }
 

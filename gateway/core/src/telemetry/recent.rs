@@ -19,8 +19,6 @@ use std::{
 
 use bytes::Bytes;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use super::compat::Record;
 pub use ids::ClientIds;
 pub use lineside_wire::RequestClient;
 pub use record::{RequestKind, RequestOutcome, RequestRecord};
@@ -159,8 +157,6 @@ impl Recent {
         lists.latest = record.at.max(lists.latest + 1);
         let is_slow = lists.is_slow(&record);
         let kind = match record.kind {
-            // A released `Record` has no kind.
-            RequestKind::Ok if record.status >= 400 => RequestKind::Failed,
             RequestKind::Ok if is_slow => RequestKind::Slow,
             kind => kind,
         };
@@ -216,11 +212,8 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
-    use lineside_wire::{Fault, NodeId};
-    use tokio::time::Instant;
 
     use super::*;
-    use crate::flight::Flight;
 
     fn record(id: usize, status: u16) -> RequestRecord {
         RequestRecord { id: id.to_string(), route: "predict", status, ..RequestRecord::default() }
@@ -332,19 +325,5 @@ mod tests {
         assert!(!is_kept("4") && is_kept("5"));
         keep(6, IMAGES_BYTES_MAX + 1, 3);
         assert!(!is_kept("5") && !is_kept("6"), "one that fits nowhere");
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "this tests the released view")]
-    fn the_released_record_passes_through_with_its_fields() {
-        let recent = Recent::default();
-        let fault = Fault::new(lineside_wire::FaultCode::Busy, "the queue is full");
-        let request = ("7".to_owned(), "infer", Instant::now());
-        let flight = Flight::failed(Some(NodeId::from_bytes([2; 16])), 3);
-        let record = Record::new(9, request, Some("add".to_owned()), Some(&flight), &(&fault).into());
-        let record = Record { number: 9, queue_us: 1, run_us: 2, ..record };
-        recent.add(record.clone());
-        assert_eq!(serde_json::json!(recent.show(0)), serde_json::json!([[], [record]]));
-        assert_eq!((recent.since(0).1[0].attempts, recent.since(0).1[0].run_us), (3, 2));
     }
 }

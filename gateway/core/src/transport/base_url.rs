@@ -67,7 +67,7 @@ impl BaseUrl {
 
     /// Returns a document of the gateway with its URLs under this base; `None` if that changes nothing.
     ///
-    /// This edits the JSON text, because a job's document may come from another gateway, even of an earlier release.
+    /// This edits the JSON text, because a job's document may come from another gateway.
     pub fn in_json(&self, json: &[u8]) -> Option<String> {
         if self.0.is_empty() {
             return None;

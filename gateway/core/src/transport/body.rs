@@ -18,8 +18,6 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use lineside_wire::{Fault, FaultCode, TENSOR_ALIGN};
 use tokio::time::Instant;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use super::compat::collect;
 use super::{self_wake, upload::Upload};
 use crate::errors::{REQUEST_TIMEOUT, Rejection, timed_out};
 
@@ -241,7 +239,7 @@ impl From<Bytes> for Collected {
 /// # Errors
 /// The body is too long, too slow or incomplete, or the memory budget is exhausted. The caller then responds without
 /// reading the rest.
-pub fn collect_upload(
+pub fn collect(
     body: &mut InBody,
     limits: BodyLimits,
     upload: &mut Upload,

@@ -7,8 +7,6 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::Serialize;
 
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use super::compat::write;
 use super::headers::OptionalHeaders as _;
 use crate::flight::Flight;
 
@@ -48,7 +46,7 @@ pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
 
 /// Writes the record into the headers of a response, which must otherwise be complete. The request's body took `upload`
 /// to arrive.
-pub fn write_with_upload(
+pub fn write(
     headers: &mut HeaderMap,
     request_id: &str,
     flight: Option<&Flight>,
@@ -112,13 +110,7 @@ mod tests {
         let report =
             RunReport { node, load, queue_us: 40, model_load_us: 0, run_us: 1_500, attempts: 2, batch: 3 };
         let mut headers = HeaderMap::from_iter([(RATELIMIT, HeaderValue::from_static("\"client\";r=4;t=1"))]);
-        write_with_upload(
-            &mut headers,
-            "part-7",
-            Some(&(&report).into()),
-            Duration::ZERO,
-            Duration::from_micros(2_000),
-        );
+        write(&mut headers, "part-7", Some(&(&report).into()), Duration::ZERO, Duration::from_micros(2_000));
         let record: serde_json::Value =
             serde_json::from_slice(headers[FLIGHT].as_bytes()).expect("the record is JSON");
         assert_eq!(record["request_id"], "part-7");

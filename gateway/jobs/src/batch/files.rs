@@ -37,7 +37,7 @@ struct FileHead {
     purpose: String,
     /// Whether a Replicate client uploaded the file. Such clients expect a different description format.
     is_replicates: bool,
-    /// Empty if the upload had no file name, or was stored by an older release.
+    /// Empty if the upload had no file name.
     #[serde(default)]
     name: String,
 }

@@ -149,8 +149,7 @@ pub fn answer<'a>(
                     is_named: false,
                 };
                 let mut upload = Upload::of_at_most(limits.bytes_max, ctx.arrived());
-                let collected =
-                    body::collect_upload(ctx.body, limits, &mut upload, &shard.shared.bodies, 0).await;
+                let collected = body::collect(ctx.body, limits, &mut upload, &shard.shared.bodies, 0).await;
                 (ctx.state.body_read, ctx.state.broken) = (collected.is_ok(), collected.is_err());
                 let (file, _reservation) = collected?;
                 backend.put_backbone(file.into_bytes()).await?;

@@ -26,7 +26,6 @@ pub(super) fn all() -> Value {
     derived.subschema_for::<records::Counted>();
     derived.subschema_for::<records::SearchResult>();
     let mut all = derived.take_definitions(true);
-    super::released::complete(&mut all);
     for topic in [
         values(),
         tensors(),

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use lineside_gateway_core::{
-    cluster::{GatewayLoad, GatewayReport, ModelTraffic},
+    cluster::{GatewayLoad, ModelTraffic},
     telemetry::metrics::{Metrics, STEPS},
 };
 
@@ -64,7 +64,7 @@ impl Reading {
     }
 
     fn gateway(&self) -> Counters {
-        let (limited, rejected) = (self.load.limited.unwrap_or(0), self.load.rejected.unwrap_or(0));
+        let (limited, rejected) = (self.load.limited, self.load.rejected);
         Counters { rejections: Rejections { limited, rejected, busy: 0 }, ..Counters::default() }
     }
 }
@@ -102,9 +102,9 @@ impl Traffic {
     }
 
     /// Returns the gateway's load and traffic. `reading` has the current counters.
-    pub(super) fn report(&self, reading: Reading) -> GatewayReport {
-        let (mut load, recent) = (reading.load, self.gateway.last_minute(&reading.gateway()));
-        (load.limited_now, load.rejected_now) = (Some(recent.limited), Some(recent.rejected));
+    pub(super) fn report(&self, reading: Reading) -> GatewayLoad {
+        let (recent, mut load) = (self.gateway.last_minute(&reading.gateway()), reading.load);
+        (load.limited_now, load.rejected_now) = (recent.limited, recent.rejected);
         let empty = History::default();
         let models = reading
             .models
@@ -113,7 +113,8 @@ impl Traffic {
         let is_used = |model: &ModelTraffic| {
             model.limited.iter().chain(&model.rejected).chain(&model.p99_us).any(|number| *number > 0)
         };
-        GatewayReport::new(load, models.filter(is_used).collect())
+        load.traffic = models.filter(is_used).collect();
+        load
     }
 }
 
@@ -199,7 +200,7 @@ mod tests {
         let mut counters = Counters { rejections, ..Counters::default() };
         counters.times[bucket] = 1;
         let mut load = Metrics::default().load();
-        load.limited = Some(16);
+        load.limited = 16;
         Reading { load, models: BTreeMap::from([("add".to_owned(), counters)]) }
     }
 
@@ -210,8 +211,8 @@ mod tests {
             let report = traffic.report(reading(16));
             let (add, is_recent) = (&report.traffic[0], tick <= READINGS);
             assert_eq!((add.limited.len(), add.limited.iter().sum::<u64>()), (MINUTES, 15));
-            let expected = if is_recent { (15, 2, Some(16)) } else { (0, 0, Some(0)) };
-            assert_eq!((add.limited_now, add.rejected_now, report.base.limited_now), expected, "{tick}");
+            let expected = if is_recent { (15, 2, 16) } else { (0, 0, 0) };
+            assert_eq!((add.limited_now, add.rejected_now, report.limited_now), expected, "{tick}");
             traffic.tick(reading(16), tick % 6 == 0);
         }
         assert!(traffic.report(reading(16)).traffic.is_empty());

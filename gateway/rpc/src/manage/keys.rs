@@ -8,7 +8,7 @@ use lineside_gateway_core::{
     cluster::management::Management,
     gateway::shared::Shared,
 };
-use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode, KeyLimit, KeyRevision, Rate};
+use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode, KeyLimit, Rate};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
@@ -116,16 +116,17 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
         (role, None) => role.unwrap_or_default().methods(),
     };
     let lifetime = expires_in_s.map(Duration::from_secs);
-    let request = KeyRequest { name, methods, models, lifetime, rate: None, burst, local_only };
+    let rate = rate.map(|rate| rate.0);
+    let request = KeyRequest { name, methods, models, lifetime, rate, burst, local_only };
     let is_locked = authority.is_authority_locked().await;
-    let (order, end, rate) = shard
+    let (order, end) = shard
         .shared
         .auth
         .delegation(caller)
         .with_ca_locked(is_locked)
-        .order_with_rate(request, rate.map(|rate| rate.0))
+        .order(request)
         .map_err(|why| exceeds("create", &why))?;
-    let key = authority.create_key_with_rate(order.clone(), rate, end, caller.to_string()).await?;
+    let key = authority.create_key(order.clone(), end, caller.to_string()).await?;
     until_in_force(&shard.shared, || shard.shared.auth.key_of(key.id().0).is_some()).await;
     let (methods, local_only) = split(&order.methods);
     Ok(json!({
@@ -136,7 +137,7 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
         "methods": methods,
         "expires": end,
         "local_only": local_only,
-        "limit": rate.map(|rate| KeyLimit::new(rate, order.burst.and_then(NonZeroU32::new)).describe()),
+        "limit": order.rate.map(|rate| KeyLimit::new(rate, order.burst.and_then(NonZeroU32::new)).describe()),
     }))
 }
 
@@ -148,8 +149,6 @@ pub(crate) async fn update(shard: &Shard, caller: &Caller, params: UpdateParams)
     let rate = params.rate.map(|rate| rate.map(|rate| rate.0));
     let limit = KeyLimit::updated(auth.key_limit(row), rate, params.burst).map_err(invalid)?;
     bounds.may_update(row, limit).map_err(|why| exceeds("update", &why))?;
-    KeyRevision::check_ca_hosts(&shard.cluster.members().members)
-        .map_err(|why| Fault::new(FaultCode::PermissionDenied, format!("cannot update this key: {why}")))?;
     authority.update_key(row.id, limit, caller.to_string()).await?;
     until_in_force(&shard.shared, || auth.key_limit(row) == limit).await;
     Ok(json!({"id": row.id.to_string(), "name": row.name, "limit": limit.map(KeyLimit::describe)}))

@@ -28,7 +28,7 @@ pub(super) async fn history(
     HistoryParams { model }: HistoryParams,
     deadline: Instant,
 ) -> Result<Value, Fault> {
-    let page = management(shard)?.desired_page(model.clone(), deadline).await?;
+    let page = management(shard)?.desired(model.clone(), deadline).await?;
     let record = page.models.first().ok_or_else(|| {
         Fault::new(FaultCode::ModelNotFound, format!("no member that distributes models has had {model}"))
     })?;
@@ -64,7 +64,7 @@ pub(super) async fn rollback(
     RollbackParams { model, to }: RollbackParams,
     deadline: Instant,
 ) -> Result<Value, Fault> {
-    let params = lineside_wire::RollbackParams { name: model.clone(), to };
+    let params = lineside_wire::RollbackParams { name: model.clone(), to, by: None };
     // Find the dependents first, while a pipeline that the rollback takes down is still listed.
     let warnings = Dependents::of(shard, caller, &model).await.warnings(&model);
     let mut result = json!(management(shard)?.rollback(params, caller.to_string(), deadline).await?);
@@ -79,15 +79,16 @@ pub(super) async fn check_rollback(
     caller: &Caller,
     RollbackParams { model, to }: RollbackParams,
 ) -> Result<Value, Fault> {
-    let check =
-        management(shard)?.check_rollback(lineside_wire::RollbackParams { name: model.clone(), to }).await?;
+    let check = management(shard)?
+        .check_rollback(lineside_wire::RollbackParams { name: model.clone(), to, by: None })
+        .await?;
     let dependents = Dependents::of(shard, caller, &model).await;
     Ok(
         json!({"version": check.version, "dependents": dependents.names(), "broken": dependents.broken_by(&model, &check)}),
     )
 }
 
-/// Returns the released JSON value of a state.
+/// Returns the JSON value of a state.
 const fn json_name(stage: Stage) -> &'static str {
     match stage {
         Stage::Failed => "failed_rollout",

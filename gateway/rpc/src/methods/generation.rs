@@ -77,7 +77,7 @@ pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, Text
     let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
     let text: TextParams<'_> = serde_json::from_str(params).map_err(invalid)?;
     let fields = if text.messages.is_some() { MESSAGES_FIELDS } else { PROMPT_FIELDS };
-    // Released callers find the reasoning in `text`.
+    // The reasoning stays in `text`.
     let options = GenerationOptions::read(&[OWN_FIELDS, RPC_FIELDS, fields], params.as_bytes(), false)?;
     Ok((Extra::read(params)?, options, text))
 }

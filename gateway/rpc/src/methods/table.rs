@@ -16,8 +16,6 @@ use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
 use self::params::{CHANGE, EMBED, GENERATE, INFER, JOB, MODEL, PREDICT, RERANK, SUBMIT, VERSION};
-#[expect(deprecated, reason = "released programs import it from here")]
-pub use super::compat::{Row, find};
 use super::handlers::{self, Handler};
 use crate::manage::ManageMethod;
 pub use commissioning::CommissioningMethod;
@@ -103,10 +101,20 @@ impl MethodSpec {
     }
 }
 
+impl Method {
+    /// Returns the variant of the method with this name, if it has one.
+    pub fn named(name: &str) -> Option<Self> {
+        match rows().find(|row| row.name == name)?.dispatch {
+            Dispatch::Variant(method) => Some(method),
+            Dispatch::Handler(_) => None,
+        }
+    }
+}
+
 /// How the calls of a method reach their code.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Dispatch {
-    /// Through the released enums, which cannot gain a variant or a param.
+    /// Through a variant of [`Method`].
     Variant(Method),
     /// Directly to a function. New methods use this.
     Handler(Handler),
@@ -556,18 +564,6 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "this tests the released view")]
-    fn a_released_method_keeps_its_variant_whatever_its_dispatch() {
-        let method = |name| find(name, Wire::Http).unwrap().method;
-        assert_eq!(
-            ["infer", "stations.list", "requests.list"].map(method),
-            [Method::Infer, Method::StationsList, Method::RequestsList]
-        );
-        let released = rows().filter(|row| find(row.name, row.wires[0]).is_ok());
-        assert_eq!(released.count(), 63, "as many as `rpc.discover` of 0.5.0 lists");
     }
 
     #[test]

@@ -80,7 +80,7 @@ fn key(gate: &Gate, method: &str) -> String {
         rate: None,
         burst: None,
     };
-    let key = authority.create_key(&order, now).unwrap().to_string();
+    let key = authority.create_key("anna", &order, now).unwrap().to_string();
     gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
     key
 }

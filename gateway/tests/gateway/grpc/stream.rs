@@ -254,7 +254,7 @@ async fn a_stream_answers_a_key_only_as_long_as_it_is_valid() {
         rate: None,
         burst: None,
     };
-    let key = authority.create_key(&order, wall_clock()).unwrap().to_string();
+    let key = authority.create_key("anna", &order, wall_clock()).unwrap().to_string();
     publish_keys();
     let client = Client::of(&gate).await;
     let mut request = Request::new(byte("add", 1));

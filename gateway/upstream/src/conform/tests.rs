@@ -1,7 +1,7 @@
 use lineside_wire::{bytes_tensor, join_tensors, task_kind::*};
 
 use super::*;
-use crate::prediction::testing::{model, plain, recorded, released};
+use crate::prediction::testing::{model, plain, recorded, shortened};
 
 fn judging(pass: &str, fail: &str) -> TaskOutput {
     TaskOutput {
@@ -19,13 +19,11 @@ fn zeros(name: &str, datatype: Datatype, dims: &[u64]) -> Tensor {
 /// A request with three rows.
 fn request(task: Option<Task>) -> InferParams {
     InferParams {
-        model: plain().name,
-        version: None,
         inputs: ["a", "b"].map(|name| zeros(name, Datatype::Fp32, &[3, 2]).header()).into(),
-        outputs: Vec::new(),
         parameters: lineside_wire::Parameters::new(),
         task,
         classification: std::collections::BTreeMap::new(),
+        ..InferParams::new(plain().name)
     }
 }
 
@@ -65,7 +63,7 @@ fn target_needs_the_same_kind_labels_and_verdicts() {
     compare(&pose).unwrap();
     rejected(models(&pose, &own, Some(Task::Predict)), "keypoints");
 
-    for unknown in [released(), ModelInfo { outputs: Vec::new(), ..plain() }] {
+    for unknown in [shortened(), ModelInfo { outputs: Vec::new(), ..plain() }] {
         compare(&unknown).unwrap();
         models(&unknown, &own, Some(Task::Predict)).unwrap();
     }
@@ -105,7 +103,7 @@ fn tensors_must_fit_the_declaration_and_the_request() {
     rejected(check(None, &request, &[]), "no outputs");
     rejected(response(None, &request, &[other[0].header()], &bytes::Bytes::new()), "do not fit");
 
-    let mut unbatched = released();
+    let mut unbatched = shortened();
     unbatched.engine.as_mut().unwrap().declared.unbatched = true;
     check(Some(&unbatched), &request, &sum(Datatype::Fp32, &[7, 2])).unwrap();
 

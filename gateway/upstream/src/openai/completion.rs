@@ -376,7 +376,7 @@ fn parse_reason(reason: &str) -> Result<FinishReason, ResponseError> {
     match reason {
         "stop" | "tool_calls" | "eos" | "eos_token" | "stop_sequence" => Ok(FinishReason::Stop),
         "length" | "model_length" => Ok(FinishReason::Length),
-        // Released clients know no such reason, and `stop` would pass a cut text as complete.
+        // The wire has no such reason, and `stop` would pass a cut text as complete.
         "content_filter" => Err(ResponseError {
             failure: UpstreamFailure::Rejected,
             problem: "its content filter stopped the completion (content_filter)".to_owned(),

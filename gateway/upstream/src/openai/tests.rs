@@ -391,7 +391,7 @@ fn context_errors_are_recognised() {
     assert!(!is_context_error(br#"{"error":{"message":"temperature must be at most 2"}}"#));
 
     let is_context = |message: &str| is_context_fault(&Fault::new(FaultCode::InvalidParams, message));
-    // As released nodes write them. Those of today are tested in `node/generation`.
+    // `node/generation` tests that nodes write them so.
     for message in [
         "the prompt has 900 tokens, and the model's context ends at 512: shorten it",
         "max_tokens is 600, and behind the prompt's 9 tokens the model's context of 512 has room for 503",

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::prediction::testing::{model, plain, recorded, released};
+use crate::prediction::testing::{model, plain, recorded, shortened};
 
 fn below(below: f64) -> UnsureConfig {
     UnsureConfig { below: Some(below), ..UnsureConfig::default() }
@@ -99,9 +99,8 @@ fn rules_that_cannot_work_are_named() {
         (audit, plain(), Some("gives no predictions")),
         (UnsureConfig::default(), plain(), None),
         (below(0.8), ModelInfo { outputs: Vec::new(), ..plain() }, None),
-        (below(0.8), released(), None),
-        (band(0.1, 0.4), released(), Some("upgrade")),
-        (band(0.1, 0.4), ModelInfo { engine: None, ..released() }, None),
+        (below(0.8), shortened(), None),
+        (band(0.1, 0.4), ModelInfo { engine: None, ..shortened() }, None),
     ];
     for (rule, model, words) in cases {
         let reason = mismatch(&rule, &model);

@@ -1,4 +1,4 @@
-//! Opens, checks and migrates the database file.
+//! Opens and checks the database file.
 
 use std::{path::Path, time::Duration};
 
@@ -10,36 +10,7 @@ use crate::UnixMs;
 const SCHEMA: &str = include_str!("../schema.sql");
 
 /// The format that this version writes.
-const VERSION: i64 = 4;
-
-/// The migration from format 1 to 2.
-const FROM_FIRST: &str = "ALTER TABLE jobs ADD COLUMN change INTEGER NOT NULL DEFAULT 0; \
-                          CREATE INDEX jobs_by_change ON jobs (change); \
-                          UPDATE jobs SET batch = coalesce((SELECT number FROM documents WHERE kind = 'batch' AND \
-                          CAST(body AS TEXT) = printf('%u', batch)), batch) WHERE batch IS NOT NULL; \
-                          UPDATE documents SET expires_at = 9223372036854775807, head = json_set(head, '$.total', \
-                          (SELECT count(*) FROM jobs WHERE batch = documents.number)) WHERE kind = 'batch'";
-
-/// The migration from format 2 to 3.
-const FROM_SECOND: &str = "ALTER TABLE jobs ADD COLUMN broker TEXT; ALTER TABLE notices ADD COLUMN broker TEXT; \
-                           DROP INDEX notices_by_time; CREATE INDEX notices_by_time ON notices (broker, due_at)";
-
-/// The migration from format 3 to 4.
-const FROM_THIRD: &str = "ALTER TABLE jobs ADD COLUMN copy TEXT; ALTER TABLE jobs ADD COLUMN known_as TEXT; \
-                          ALTER TABLE jobs ADD COLUMN copies INTEGER NOT NULL DEFAULT 0; \
-                          CREATE INDEX jobs_by_copy ON jobs (copy, number) WHERE copy IS NOT NULL; \
-                          CREATE UNIQUE INDEX jobs_by_name ON jobs (known_as) WHERE known_as IS NOT NULL";
-
-/// Columns that were added within format 4. Earlier releases ignore them, so they can still open the file. A webhook that
-/// is pending keeps its id, which had the time of the job's end.
-const ADDED_COLUMNS: &str = "BEGIN; ALTER TABLE jobs ADD COLUMN webhook_output_only INTEGER NOT NULL DEFAULT 0; \
-                             ALTER TABLE jobs ADD COLUMN retried_at INTEGER NOT NULL DEFAULT 0; \
-                             UPDATE jobs SET retried_at = ended_at WHERE ended_at IS NOT NULL AND \
-                             seq IN (SELECT seq FROM notices WHERE is_end); COMMIT";
-
-/// The index that orders waiting jobs. It was added within format 4, and earlier releases ignore it.
-const ADDED_INDEX: &str = "CREATE INDEX IF NOT EXISTS jobs_by_source ON jobs \
-                           (model, rank, owner, coalesce(broker, batch, ''), seq) WHERE status = 'waiting'";
+pub(super) const VERSION: i64 = 4;
 
 /// The largest file that gets an integrity check at startup, in bytes: a few seconds on a slow SD card. In a larger
 /// file, corruption is only detected on access.
@@ -83,24 +54,11 @@ pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> 
             Some(reason),
         ));
     }
-    let missing: &[&str] = match version {
-        0 => {
-            record_creation_time(&db, now)?;
-            &[SCHEMA]
-        }
-        1 => &[FROM_FIRST, FROM_SECOND, FROM_THIRD],
-        2 => &[FROM_SECOND, FROM_THIRD],
-        3 => &[FROM_THIRD],
-        _ => &[],
-    };
-    if !missing.is_empty() {
-        let missing = missing.join("; ");
-        db.execute_batch(&format!("BEGIN; {missing}; PRAGMA user_version = {VERSION}; COMMIT"))?;
+    if version == 0 {
+        record_creation_time(&db, now)?;
+        db.execute_batch(&format!("BEGIN; {SCHEMA}; PRAGMA user_version = {VERSION}; COMMIT"))?;
     }
-    if db.prepare("SELECT retried_at FROM jobs").is_err() {
-        db.execute_batch(ADDED_COLUMNS)?;
-    }
-    db.execute_batch(ADDED_INDEX)?;
+    super::migrate::migrate(&db, version)?;
     Ok(db)
 }
 

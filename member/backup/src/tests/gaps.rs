@@ -10,7 +10,7 @@ impl Machine {
     fn back_up_without(&mut self, damaged: &[&str], now: u64) -> Summary {
         self.order.now = now;
         let damaged = damaged.iter().map(|path| (path.into(), "it is damaged".to_owned())).collect();
-        add(&self.destination, &self.order, &Options { damaged, ..Options::default() }).unwrap().summary
+        add(&self.destination, &Order { damaged, ..self.order.clone() }).unwrap().summary
     }
 
     /// Each gap's path, whether it has a copy, and from when.

@@ -87,7 +87,7 @@ pub fn shown(mut keys: Keys) -> Keys {
     keys
 }
 
-/// Whether a file is one that [`Draft::with_nonce`] names.
+/// Whether a file is one that [`Draft::new`] names.
 pub fn is_own_file(name: &str) -> bool {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     is_plain && name.starts_with(FILE_PREFIX) && matches!(name.rsplit('.').next(), Some("password" | "pem"))
@@ -118,7 +118,7 @@ impl Draft {
     ///
     /// # Errors
     /// The settings are invalid, or exceed an engineer's permissions. The message quotes no secret.
-    pub fn with_nonce(
+    pub fn new(
         mut keys: Keys,
         previous: Option<&Keys>,
         [password, certificate]: [FileChange; 2],
@@ -243,13 +243,7 @@ mod tests {
         let mut keys =
             json!({"name": "cell", "member": "press", "model": "m", "camera": "http://10.0.0.7/a.jpg"});
         keys.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-        Draft::with_nonce(
-            keys.as_object().unwrap().clone(),
-            previous,
-            [password, Keep],
-            &Config::default(),
-            "",
-        )
+        Draft::new(keys.as_object().unwrap().clone(), previous, [password, Keep], &Config::default(), "")
     }
 
     #[test]

@@ -15,8 +15,6 @@ use crate::{REPLACES_ALL, history::stamp};
 /// The keys of a table that [`changes`] compares as recipes.
 const RECIPE_KEYS: [&str; 5] = ["model", "version", "threshold", "recipe_name", "recipes"];
 
-const DELAY: &str = "camera_delay";
-
 /// A revision that changed the station.
 #[derive(Debug)]
 pub struct Entry<'a> {
@@ -75,13 +73,8 @@ pub fn of<'a>(revisions: &'a [SettingsRevision], name: &str) -> Vec<Entry<'a>> {
     }
     entries.reverse();
     for at in 1..entries.len() {
-        // An earlier release stored HTTP cameras without a delay. Restored like that, the station would pass no part.
-        if let [Entry { keys: Some(later), .. }, Entry { keys: Some(keys), .. }] = &mut entries[at - 1..=at]
-            && let Some(delay) = later.get(DELAY).filter(|_| keys.get("camera") == later.get("camera"))
-            && keys.get("camera").and_then(Value::as_str).is_some_and(|url| url.starts_with("http"))
-            && keys.get("camera_allow_frozen") != Some(&Value::Bool(true))
-        {
-            keys.entry(DELAY).or_insert_with(|| delay.clone());
+        if let [Entry { keys: Some(later), .. }, Entry { keys: Some(keys), .. }] = &mut entries[at - 1..=at] {
+            crate::migrate::inherit_camera_delay(keys, later);
         }
         let later = entries[at - 1].keys.as_ref().map(recipes::of_table).unwrap_or_default();
         let pins = Vec::from_iter(entries[at - 1].changes.iter().map(Change::pinned_recipe));
@@ -190,7 +183,7 @@ mod tests {
             "camera = 'http://new/'",
             "camera = 'http://new/'\ncamera_delay = '80ms'",
         ]);
-        let has_delay = |entry: Entry<'_>| entry.keys.unwrap().contains_key(DELAY);
+        let has_delay = |entry: Entry<'_>| entry.keys.unwrap().contains_key("camera_delay");
         assert_eq!(
             Vec::from_iter(of(&revisions, "cell").into_iter().map(has_delay)),
             [true, true, true, false]

@@ -78,7 +78,7 @@ impl Recipes {
         Some(recipes)
     }
 
-    /// Writes the recipes. One that only names its model is written as a string, which earlier releases can read.
+    /// Writes the recipes. One that only names its model is written as a string.
     pub(super) fn write(recipes: &BTreeMap<u16, Recipe>) -> toml::Value {
         let to_value = |recipe: &Recipe| {
             if *recipe == Recipe::of(&recipe.model) {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn load(keys: &Keys) -> Result<BTreeMap<u16, Recipe>, String> {
-        Draft::with_nonce(keys.clone(), None, [Keep, Keep], &Config::default(), "")
+        Draft::new(keys.clone(), None, [Keep, Keep], &Config::default(), "")
             .map(|draft| draft.config.all_recipes())
     }
 

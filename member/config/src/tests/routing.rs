@@ -77,7 +77,7 @@ impl TestMember {
         let source = ConfigSource { file: Some(self.0.path().join("own.toml")), flags: Vec::new() };
         let loaded = source.settings_with(pushed.as_bytes()).map_err(|error| error_text(&error))?;
         loaded.check(true).map_err(|error| error_text(&error))?;
-        Ok(loaded.base.config.gateway.routing)
+        Ok(loaded.config.gateway.routing)
     }
 
     /// The targets after these pushes, as `model>target`.
@@ -136,7 +136,7 @@ fn every_key_is_read_however_the_file_was_saved() {
 fn inline_tables_mean_the_same_also_in_a_push() {
     let inline = "routes = [{ targets = [{ when = 'full', upstream = 'hq' }], model = 'inspect' }]\n\
                   upstreams = [{ name = 'hq', urls = ['https://hq.test'], protocol = 'lineside' }]";
-    let expected = gateway(&[HQ, ROUTE].concat()).unwrap().base.config.gateway.routing;
+    let expected = gateway(&[HQ, ROUTE].concat()).unwrap().config.gateway.routing;
     assert_eq!(gateway(inline).unwrap().config.gateway.routing, expected);
     assert_eq!(TestMember::new("").after(&[inline]).unwrap(), expected);
 }

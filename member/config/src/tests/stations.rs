@@ -32,7 +32,7 @@ fn pushed(own: &str, push: &str) -> Result<Config, InvalidConfig> {
     let file = home.path().join("own.toml");
     fs::write(&file, format!("member.data_dir = {:?}\n{own}", home.path().display().to_string())).unwrap();
     let source = ConfigSource { file: Some(file), flags: Vec::new() };
-    source.settings_with(merge("", push).as_bytes()).map(|loaded| loaded.base.config)
+    source.settings_with(merge("", push).as_bytes()).map(|loaded| loaded.config)
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn both_members_of_a_pair_judge_alike_until_a_key_or_a_route_changes() {
         format!("[[routes]]\nmodel = '{model}'\n[[routes.targets]]\nmodel = 'large'\nwhen = ['missing']")
     };
     let judging = |more: &str| {
-        let config = read(&with_camera(&format!("{pair}{more}"))).unwrap().base.config;
+        let config = read(&with_camera(&format!("{pair}{more}"))).unwrap().config;
         config.judging(&config.stations[0])
     };
     assert_eq!(judging("record = true"), first);

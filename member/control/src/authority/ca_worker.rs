@@ -163,13 +163,9 @@ impl CaHandle {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(
-        ca: impl Into<LocalCa>,
-        credentials: &Credentials,
-        config: &Config,
-    ) -> Result<Self, MemberError> {
+    pub fn start(ca: LocalCa, credentials: &Credentials, config: &Config) -> Result<Self, MemberError> {
         let node = credentials.identity().node();
-        let opened = Self::open(ca.into(), node, credentials.clock().clone(), config);
+        let opened = Self::open(ca, node, credentials.clock().clone(), config);
         opened.or_fail(
             FailureKind::Failed,
             "cannot start",
@@ -587,7 +583,7 @@ pub(super) fn renew_fault(refusal: &RenewRefusal) -> Fault {
 /// Converts the failure of an operator's command, such as an invalid name, into a fault.
 fn command_fault(error: &AuthorityError) -> Fault {
     match error {
-        error if error.is_held() => Fault::new(FaultCode::InvalidRequest, CA_HELD),
+        AuthorityError::Held => Fault::new(FaultCode::InvalidRequest, CA_HELD),
         AuthorityError::File { .. } | AuthorityError::Busy(_) => retryable_fault(error),
         error => Fault::new(FaultCode::InvalidParams, error.to_string()),
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lineside_certs::PeerIdentity;
-use lineside_gateway::{GatewayRpc, LoginRequest, LoginResponse};
+use lineside_gateway::{GatewayRpc, LoginParams, LoginResult};
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{Fault, FaultCode, MemberState, PayloadBuilder, Role, decode_part};
 use zeroize::Zeroizing;
@@ -37,7 +37,7 @@ async fn create(
     local: &MemberState,
     gateway: Option<&GatewayRpc>,
     guard: &PassphraseGuard,
-) -> Result<LoginResponse, Fault> {
+) -> Result<LoginResult, Fault> {
     // A session on a CA host can create keys, which must not be possible with another member's stolen certificate.
     if peer.node != local.node && peer.role != Role::Admin {
         let text =
@@ -48,9 +48,9 @@ async fn create(
         let text = format!("{} has no gateway: run it on a machine that serves the web UI", local.name);
         return Err(Fault::new(FaultCode::InvalidRequest, text));
     };
-    let request: LoginRequest = decode_part(params)?;
-    let role = request.role();
-    let LoginRequest { name, passphrase, .. } = request;
+    let request: LoginParams = decode_part(params)?;
+    let role = request.role;
+    let LoginParams { name, passphrase, .. } = request;
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         let text = format!("the name must have 1 to {NAME_BYTES_MAX} bytes and no control character");
         return Err(Fault::new(FaultCode::InvalidParams, text));

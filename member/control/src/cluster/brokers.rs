@@ -7,7 +7,7 @@ use lineside_wire::{Diagnostic, Severity, problem};
 /// Messages are truncated, because they can quote a broker or a file name and are gossiped with the member's state.
 const MESSAGE_CHARS_MAX: usize = 600;
 
-/// Returns the first problem and a count of the rest, for the field that earlier releases read.
+/// Returns the first problem and a count of the rest, for a member's `problems`.
 pub fn first_problem(brokers: &[BrokerStatus]) -> Option<String> {
     let mut problems = brokers.iter().filter_map(problem_of);
     let first = problems.next()?;

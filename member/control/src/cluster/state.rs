@@ -408,7 +408,7 @@ fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> 
     MemberRow {
         node: member.node,
         name: state.as_ref().map(|state| state.name.clone()).unwrap_or_default(),
-        // Commands and clients dial this address. Those of earlier releases try no other.
+        // Commands and clients dial this address.
         address: context.addresses.detour(announced).unwrap_or(member.address),
         state: standing(member, context).as_str().to_owned(),
         role: state.as_ref().map(|state| state.role),

@@ -12,7 +12,7 @@ use lineside_balancer::Roster;
 use lineside_certs::{AuditEvent, AuditLog};
 use lineside_distribution::{
     DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Machine, Manifest, Own,
-    Plan, Store, StoredCopy, Wanted, plan, release_warnings,
+    Plan, Store, StoredCopy, Wanted, plan,
 };
 use lineside_member_config::Config;
 use lineside_node::{
@@ -28,7 +28,7 @@ use super::{
     COPIES_DIRECTORY, PieceServer,
     desired::Records,
     loads::{ModelLoads, ServingVersion},
-    pipelines::{LocalPipelines, describe_format, outdated_pins},
+    pipelines::{LocalPipelines, outdated_pins},
     repository::{LateRollouts, idle, stamped},
     requests::Reply,
     server::{Request, VersionSource},
@@ -221,7 +221,7 @@ impl Catalog {
         self.records.files.observe(&in_repository, &self.records.desired);
         self.records.desired.merge_state(&situation.heard);
         let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
-        // Wait for the desired state: earlier releases relay a rollback as a removal, which would delete files.
+        // Wait for the desired state: a stored removal may stand for a rollback, which would delete files.
         if situation.is_synced {
             self.known.merge(members.iter().flat_map(|member| &member.shared.removals), now_ms());
         }
@@ -246,7 +246,7 @@ impl Catalog {
         for request in requests {
             replies.push(self.execute(request, (&copies, &idle), &members, &roster, &server));
             copies = self.copies(&files, &models, &members);
-            // Reconcile immediately, for members of earlier releases.
+            // The next request must see what this one has changed.
             let inventory = Inventory::new(self.own, &copies, &idle, &members);
             self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
         }
@@ -295,11 +295,6 @@ impl Catalog {
         copies.retain(|copy| !plan.discard.contains(copy));
         let desired = self.publish();
         let shared = self.shared(copies, idle, pipelines);
-        let warnings = release_warnings(
-            Machine { node: self.own, shared: &shared },
-            &machines(&members, self.own),
-            &name_of,
-        );
         let others = machines(&members, self.own);
         let outdated_pins = outdated_pins(&shared, &others, &roster, &self.records.desired);
         let mut cluster = ClusterModels { outdated_pins, ..self.cluster_models(&plan, &late) };
@@ -309,11 +304,7 @@ impl Catalog {
             cluster,
             sources: self.sources(),
             problem,
-            diagnostics: [diagnostics, plan.diagnostics, warnings]
-                .into_iter()
-                .flatten()
-                .chain(unsaved)
-                .collect(),
+            diagnostics: [diagnostics, plan.diagnostics].into_iter().flatten().chain(unsaved).collect(),
             desired,
             replies,
             fetch: plan.fetch,
@@ -489,7 +480,6 @@ impl Catalog {
                 why_more,
             };
             entry = self.placed(entry);
-            describe_format(&mut entry, manifest.document());
             copies.push(entry);
         }
         for stored @ StoredCopy { copy, .. } in &self.stored {
@@ -500,7 +490,6 @@ impl Catalog {
             if let Some(files) = serving {
                 (entry.copies, entry.why_more) = self.loads.copies(&copy.name, files.copies);
             }
-            describe_format(&mut entry, stored.manifest.document());
             copies.push(entry);
         }
         copies

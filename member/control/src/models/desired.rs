@@ -21,14 +21,14 @@ use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_distribution::{DesiredState, LocalFiles};
 use lineside_mesh::Mesh;
 use lineside_node::{Node, VersionId};
-use lineside_wire::{DesiredParams, NodeId, UsedModel, versions::DesiredPage};
+use lineside_wire::{DesiredParams, DesiredResult, NodeId, UsedModel};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Notify, watch},
     time::sleep,
 };
 
-pub use self::exchange::{ask_desired, await_withdrawal};
+pub use self::exchange::await_withdrawal;
 use self::{exchange::Exchange, gate::Gate};
 use super::catalog::now_ms;
 use crate::cluster::state::ClusterState;
@@ -127,8 +127,8 @@ impl Desired {
     }
 
     /// Responds to `models.desired`.
-    pub fn page(&self, params: &DesiredParams) -> DesiredPage {
-        let mut page = self.get().page_with_outcomes(params);
+    pub fn page(&self, params: &DesiredParams) -> DesiredResult {
+        let mut page = self.get().page(params);
         let is_listed = |id: &VersionId| page.models.iter().any(|model| model.name == id.name);
         let outgoing = self.outgoing().into_iter().filter(is_listed);
         page.outgoing = outgoing.map(|id| UsedModel { name: id.name, version: Some(id.version) }).collect();

@@ -141,7 +141,7 @@ impl Fetcher {
         }
         let (partial, legacy_models) = (fetching.partial.clone(), Arc::clone(&self.server.legacy_models));
         let finish = move || {
-            // A holder that does not say runs an earlier release.
+            // Only a holder that says so rules out a legacy model.
             if partial.manifest.document().is_legacy != Some(false) {
                 legacy_models.record(&[partial.repository().to_owned()])?;
             }

@@ -110,7 +110,7 @@ impl KnownBadParts {
         for row in gateways {
             let records =
                 RecordsClient::new(self.mesh.clone(), Destination { node: row.node, address: row.address });
-            let search = records.page(Search { filter: filter.clone(), cursor: None, limit: 1 });
+            let search = records.search(Search { filter: filter.clone(), cursor: None, limit: 1 });
             if let Ok(Ok(found)) = timeout(SEARCH_TIMEOUT, search).await {
                 return !found.page.records.is_empty();
             }

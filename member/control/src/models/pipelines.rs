@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lineside_balancer::Roster;
-use lineside_distribution::{
-    DesiredState, Machine, PartialCopy, StoredCopy, announced, restrict_to_new_formats,
-};
+use lineside_distribution::{DesiredState, Machine, PartialCopy, StoredCopy, announced};
 use lineside_node::{PipelineNeeds, RepositoryVersion, VersionId};
 use lineside_wire::{
     ContentHash, ModelCopy, ModelManifest, ModelName, ModelVersion, RolloutState, SharedModels,
@@ -62,13 +60,6 @@ impl LocalPipelines {
         let files = files.filter_map(|file| Some(shared(&file.name, file.version, &file.pipeline()?)));
         // A serving pipeline's file may have been corrupted or changed since it was loaded.
         announced(replicas.chain(files).chain(loaded).collect())
-    }
-}
-
-/// Completes the placement in the announcement of a version with these files.
-pub(super) fn describe_format(copy: &mut ModelCopy, files: &ModelManifest) {
-    if !files.has_graph() {
-        restrict_to_new_formats(copy);
     }
 }
 

@@ -62,33 +62,22 @@ pub struct Push {
 #[must_use]
 pub fn push_targets(rows: &[MemberRow]) -> Vec<&MemberRow> {
     let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
-    let mut sharing: Vec<_> = alive
-        .filter_map(|row| {
-            Some((row.member.as_ref().filter(|member| !member.draining)?.shared.as_ref()?, row))
-        })
-        .collect();
-    // Members of earlier releases come last: they neither validate nor record a change.
-    sharing.sort_by_key(|(shared, row)| (shared.desired.is_none(), &row.name, row.node));
-    sharing.into_iter().map(|(_, row)| row).collect()
+    let mut sharing = Vec::from_iter(
+        alive.filter(|row| row.member.as_ref().is_some_and(|it| !it.draining && it.shared.is_some())),
+    );
+    sharing.sort_by_key(|row| (&row.name, row.node));
+    sharing
 }
 
 impl Push {
-    /// Returns the [`push_targets`] that support this version.
-    ///
-    /// A member of an earlier release would store a pipeline or a WebAssembly model, but neither load nor distribute
-    /// it.
+    /// Returns the [`push_targets`] for this version, the best first.
     ///
     /// # Errors
-    /// No member supports the version, or has the labels of its `place`.
+    /// No member distributes models, or has the labels of its `place`.
     pub fn targets<'a>(&self, rows: &'a [MemberRow]) -> Result<Vec<&'a MemberRow>, PushError> {
-        let has_graph = self.manifest.document().has_graph();
-        let is_upgraded = |row: &MemberRow| {
-            row.member.as_ref().and_then(|member| member.shared.as_ref()?.desired).is_some()
-        };
         let mut targets = push_targets(rows);
-        targets.retain(|row| has_graph || is_upgraded(row));
         if targets.is_empty() {
-            let text = "no running member with model distribution (node.share) has a release that can load it: upgrade one";
+            let text = "no running member distributes models: set node.share = true on the nodes";
             return Err(PushError::Refused(Fault::new(FaultCode::ModelUnavailable, text)));
         }
         let is_placed = |row: &MemberRow| {
@@ -108,7 +97,6 @@ impl Push {
         targets.sort_by_key(|row| {
             let mut models = row.member.iter().flat_map(|member| &member.models);
             (
-                !is_upgraded(row),
                 !is_placed(row),
                 !models.any(|model| model.name == self.name && model.state == ModelState::Ready),
             )

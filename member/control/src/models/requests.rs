@@ -144,7 +144,7 @@ impl Catalog {
                 }
                 Reply::Rollback(answer, outcome)
             }
-            Request::PlanRollback { params: RollbackParams { name, to }, answer } => {
+            Request::PlanRollback { params: RollbackParams { name, to, .. }, answer } => {
                 let (broken, desired) =
                     (broken_versions(roster, &name, to.is_none()), &mut self.records.desired.clone());
                 let outcome =
@@ -362,7 +362,7 @@ impl Catalog {
 }
 
 /// The versions of a model that have failed to load on every running member that has them. With `skips_unproven`, also
-/// those between a version and its rollout's baseline: they never took over, which 0.6.0 did not record.
+/// those between a version and its rollout's baseline: they never took over, even if no outcome is stored.
 fn broken_versions(roster: &Roster, name: &ModelName, skips_unproven: bool) -> BTreeSet<ModelVersion> {
     let present = roster.rows().iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
     let members = Vec::from_iter(present.filter_map(|row| row.member.as_ref()));

@@ -71,7 +71,7 @@ pub async fn check_rollback(
             {
                 return Err(fault);
             }
-            // The member is busy or unreachable, or runs an earlier release.
+            // The member is busy or unreachable.
             Ok(Err(_)) | Err(_) => {}
         }
     }

@@ -21,7 +21,7 @@ use lineside_wire::{
     OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
     RollbackResult, decode_part, method,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, sleep_until},
@@ -135,14 +135,6 @@ pub enum Request {
         params: RollbackParams,
         answer: ReplySender<RollbackPlan>,
     },
-}
-
-/// The parameters of `models.rollback`, including the user on whose behalf a gateway calls.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct RollbackOrder {
-    pub name: ModelName,
-    pub to: Option<ModelVersion>,
-    pub by: Option<String>,
 }
 
 /// The catalog's response to an offer.
@@ -294,8 +286,8 @@ impl PieceServer {
             }
             method::MODELS_ROLLBACK => {
                 let rollback = async {
-                    let RollbackOrder { name, to, by: caller } = decode_part(&params)?;
-                    let params = RollbackParams { name, to };
+                    let mut params: RollbackParams = decode_part(&params)?;
+                    let caller = params.by.take();
                     // The peer comes first, so that it cannot hide behind a long name.
                     let by =
                         caller.map_or_else(|| by.clone(), |caller| format!("{} for {caller}", peer.name));

@@ -34,13 +34,6 @@ pub(super) fn unverified(id: RevisionId, reason: InvalidRevision) -> Diagnostic 
     problem(format!("rejected settings revision {id}, because {reason}: run `lineside config push` again"))
 }
 
-pub(super) fn undelivered(member: &str, id: RevisionId) -> Diagnostic {
-    problem(format!(
-        "sees that {member} lacks settings revision {id}, and runs a release that cannot fetch it: upgrade {member}, or run \
-         `lineside config push` again"
-    ))
-}
-
 pub(super) fn guarded(is_joining: bool) -> Diagnostic {
     let until = if is_joining {
         "it has received the pushed settings from another member"
@@ -55,7 +48,10 @@ pub(super) fn waiting() -> Diagnostic {
 }
 
 pub(super) fn blocked() -> Diagnostic {
-    problem("lacks pushed settings, because a push by an earlier release has not finished: run `lineside config push` again".to_owned())
+    problem(
+        "lacks pushed settings, because an unsigned push has not finished: run `lineside config push` again"
+            .to_owned(),
+    )
 }
 
 pub(super) fn unfetched(member: &str) -> Diagnostic {

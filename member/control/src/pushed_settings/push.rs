@@ -1,6 +1,6 @@
-//! One push as a signed revision: its place in the order, its lease on the members, and its publication.
+//! One push as a signed revision: its place in the order, and its lease on the members.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
@@ -14,12 +14,6 @@ use tokio::time::sleep;
 
 /// Interval at which the lease is renewed. Members drop it after 30 s.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The keys of a station that 0.4.0 lacks.
-const NEW_STATION_KEYS: [&str; 5] = ["standby", "version", "threshold", "recipe_name", "ok_images_kept"];
-
-/// Fragments of the errors with which 0.4.0 rejects a recipe table and recipe 0.
-const EARLIER_RECIPES: [&str; 2] = ["1 to 65535, to models,", "numbers other than 0"];
 
 /// Why a member has not stored a push.
 #[derive(Debug, thiserror::Error)]
@@ -37,8 +31,6 @@ pub struct SettingsPush<'a> {
     text: String,
     /// `None` without an admin certificate. A member's own certificate can change only that member.
     revision: Option<SettingsRevision>,
-    /// The members that support revisions. The others run an earlier release.
-    relays: BTreeSet<NodeId>,
 }
 
 impl<'a> SettingsPush<'a> {
@@ -64,15 +56,10 @@ impl<'a> SettingsPush<'a> {
             };
             Ok(listed.revisions.iter().map(counter).collect())
         };
-        let (mut relays, mut counters) = (BTreeSet::new(), Vec::new());
+        let mut counters = Vec::new();
         for (row, listed) in alive.iter().zip(join_all(alive.iter().map(|row| list(row))).await) {
             match listed {
-                Ok(known) => {
-                    relays.insert(row.node);
-                    counters.extend(known);
-                }
-                // An earlier release does not know the step.
-                Err(AskError::Refused { fault, .. }) if !fault.code.retryable() => {}
+                Ok(known) => counters.extend(known),
                 Err(error) if selected.iter().any(|other| other.node == row.node) => {
                     return Err(error);
                 }
@@ -83,7 +70,7 @@ impl<'a> SettingsPush<'a> {
         let id = RevisionId { counter: next_counter(&counters), id: rand::random() };
         let revision =
             identity.sign_revision(SettingsRevision::unsigned(id, to.map(str::to_owned), text.clone()));
-        Ok(Self { client, text, revision, relays })
+        Ok(Self { client, text, revision })
     }
 
     /// The revision's id, if it is signed.
@@ -93,8 +80,8 @@ impl<'a> SettingsPush<'a> {
 
     /// Sorts members into the order that all pushes use, so that the second of two concurrent pushes fails at the first
     /// member.
-    pub fn sort(&self, members: &mut [&MemberRow]) {
-        members.sort_by_key(|row| (!self.is_relay(row.node), row.node));
+    pub fn sort(members: &mut [&MemberRow]) {
+        members.sort_by_key(|row| row.node);
     }
 
     /// Stores the settings on all members, or on none. The error names the member that failed.
@@ -108,8 +95,6 @@ impl<'a> SettingsPush<'a> {
                 }
                 Err(error) => ApplyError::Lost(error),
             };
-            // Only on the members called so far: one of an earlier release would roll back another administrator's
-            // push.
             for row in &members[..=index] {
                 // An unreachable member rolls back when the lease expires.
                 drop(self.ask(row.node, SettingsStep::TakeBack).await);
@@ -119,17 +104,12 @@ impl<'a> SettingsPush<'a> {
         Ok(())
     }
 
-    /// Whether a member supports revisions.
-    fn is_relay(&self, node: NodeId) -> bool {
-        self.relays.contains(&node)
-    }
-
     /// Whether members that are away get this push when they return.
     pub fn is_relayed(&self) -> bool {
-        self.revision.is_some() && !self.relays.is_empty()
+        self.revision.is_some()
     }
 
-    /// Runs a step on one member. Earlier releases ignore the revision.
+    /// Runs a step on one member.
     pub async fn ask(&self, node: NodeId, step: SettingsStep) -> Result<SettingsResult, AskError> {
         let has_text = matches!(step, SettingsStep::Check | SettingsStep::Apply);
         let text = if has_text { self.text.clone() } else { String::new() };
@@ -138,25 +118,7 @@ impl<'a> SettingsPush<'a> {
             text,
             revision: self.revision.as_ref().map(|revision| revision.header.clone()),
         };
-        let mut result: SettingsResult =
-            self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await?;
-        // An earlier release rejects newer settings as invalid, so replace its misleading error.
-        let is_unknown = |key: &&str| {
-            let needle = format!("unknown key stations.{key}");
-            let ends = |rest: &str| rest.starts_with([':', ' ']);
-            result
-                .mistakes
-                .iter()
-                .any(|mistake| mistake.split_once(&needle).is_some_and(|(_, rest)| ends(rest)))
-        };
-        let is_recipe_error =
-            |mistake: &String| EARLIER_RECIPES.iter().any(|needle| mistake.contains(*needle));
-        let recipes = result.mistakes.iter().any(is_recipe_error).then_some("recipes");
-        if let Some(key) = NEW_STATION_KEYS.into_iter().find(is_unknown).or(recipes) {
-            result.mistakes =
-                vec![format!("runs an earlier release, which cannot take `{key}`: upgrade it first")];
-        }
-        Ok(result)
+        self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await
     }
 
     /// Runs `work` while the lease is renewed on these members.
@@ -164,38 +126,13 @@ impl<'a> SettingsPush<'a> {
         let renew = async {
             loop {
                 sleep(RENEW_INTERVAL).await;
-                let relays = members.iter().filter(|row| self.is_relay(row.node));
                 // A restarting member does not respond, and starts a new lease when it is back.
-                join_all(relays.map(|row| self.ask(row.node, SettingsStep::Renew))).await;
+                join_all(members.iter().map(|row| self.ask(row.node, SettingsStep::Renew))).await;
             }
         };
         tokio::select! {
             done = work => done,
             never = renew => never,
-        }
-    }
-
-    /// Records which members of earlier releases kept the push. They cannot relay it, or report that they have it.
-    pub async fn publish(&self, kept: &BTreeSet<NodeId>) {
-        let delivered: Vec<_> = kept.difference(&self.relays).copied().collect();
-        let Some(mut revision) = self.revision.clone().filter(|_| !delivered.is_empty()) else { return };
-        revision.header.delivered = delivered;
-        let Some(SettingsRevision { header, text }) =
-            self.client.credentials().identity().sign_revision(revision)
-        else {
-            return;
-        };
-        let params = SettingsParams { step: SettingsStep::Publish, text, revision: Some(header) };
-        // One member is enough: the others fetch it there.
-        for node in &self.relays {
-            if self
-                .client
-                .ask_member::<_, SettingsResult>(*node, method::MEMBER_SETTINGS, &params)
-                .await
-                .is_ok()
-            {
-                return;
-            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use lineside_discovery::{ClusterView, Discovery, Member};
-use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
+use lineside_mesh::{Destination, Mesh, Outbound};
 use lineside_wire::{
     MemberState, ModelInfo, ModelState, NodeId, SettingsParams, SettingsResult, SettingsRevision,
     SettingsState, TrustStamp, decode_part, method,
@@ -160,16 +160,6 @@ impl Relay {
         let serves = |model: &ModelInfo| {
             model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
         };
-        // One member reports on those of earlier releases, so that the status names each once.
-        let reports = !others(view).any(|member| member.node < view.own && settings_of(member).is_some());
-        let earlier = known()
-            .filter_map(|member| member.state.as_ref())
-            .filter(|state| reports && state.settings.is_none());
-        let summary = |state: &MemberState| MemberState {
-            name: state.name.clone(),
-            labels: state.labels.clone(),
-            ..MemberState::new(state.node, state.role, state.address)
-        };
         let recent = view
             .members
             .values()
@@ -181,7 +171,6 @@ impl Relay {
             serves_models: own.models.iter().any(serves),
             may_restart: waited.is_some_and(|waited| has_turn(view.own, waited, states)),
             peers: known().take(PEERS_STORED).map(|member| member.address).collect(),
-            earlier_releases: earlier.map(summary).collect(),
         }
     }
 
@@ -204,12 +193,8 @@ impl Relay {
 /// Fetches one member's revisions, without verifying them. Returns `None` if the member does not respond.
 pub async fn fetch(mesh: &Mesh, from: Destination) -> Option<Vec<SettingsRevision>> {
     let call = mesh.call(from, Outbound::new(method::MEMBER_SETTINGS, SettingsParams::LIST));
-    match timeout(FETCH_TIMEOUT, call).await.ok()? {
-        Ok(reply) => Some(decode_part::<SettingsResult>(&reply.result).ok()?.revisions),
-        // An earlier release rejects the call, and has no revisions.
-        Err(CallFailure::Fault { fault, .. }) if !fault.code.retryable() => Some(Vec::new()),
-        Err(_) => None,
-    }
+    let reply = timeout(FETCH_TIMEOUT, call).await.ok()?.ok()?;
+    Some(decode_part::<SettingsResult>(&reply.result).ok()?.revisions)
 }
 
 /// Whether `own` may restart after it has `waited`. Members take turns by id, so that the others keep serving.

@@ -23,8 +23,8 @@ use lineside_member_config::{
     trim_superseded,
 };
 use lineside_wire::{
-    Diagnostic, MemberState, RevisionId, Role, SettingsParams, SettingsResult, SettingsRevision,
-    SettingsState, SettingsStep,
+    Diagnostic, RevisionId, Role, SettingsParams, SettingsResult, SettingsRevision, SettingsState,
+    SettingsStep,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -114,8 +114,6 @@ pub(super) struct Observation {
     pub(super) serves_models: bool,
     pub(super) may_restart: bool,
     pub peers: Vec<SocketAddr>,
-    /// Members of earlier releases on which this one reports.
-    pub(super) earlier_releases: Vec<MemberState>,
 }
 
 /// The pushed settings of one member.
@@ -219,7 +217,7 @@ impl SettingsStore {
         if self.published.as_ref() == Some(log) || self.pushed.is_new() {
             return None;
         }
-        let config = self.source.settings().ok()?.base.config.into();
+        let config = self.source.settings().ok()?.config.into();
         let selected = log.revisions().iter().filter(|revision| revision.selects(&self.labels));
         let revisions = selected
             .map(|it| (it.header.id.counter, PushedKeys::of(&it.text), log.is_applied(it.header.id)))
@@ -231,7 +229,7 @@ impl SettingsStore {
     /// The settings that a push would give this member, if they can be read.
     pub(super) fn preview(&self, push: &str) -> io::Result<Option<Box<Config>>> {
         let loaded = self.source.settings_with(self.pushed.with(push)?.as_bytes());
-        Ok(loaded.ok().map(|loaded| Box::new(loaded.base.config)))
+        Ok(loaded.ok().map(|loaded| Box::new(loaded.config)))
     }
 
     /// Carries out one step of a push. The inner error is the reason for rejecting it.
@@ -282,7 +280,6 @@ impl SettingsStore {
                     self.roll_back()?;
                 }
             }
-            SettingsStep::Publish => self.receive(revision.into_iter().collect()),
         }
         self.save()?;
         Ok(Ok(result))
@@ -349,7 +346,7 @@ impl SettingsStore {
         if !seen.peers.is_empty() {
             self.record.peers.clone_from(&seen.peers);
         }
-        found.extend(self.diagnose(seen, now)?);
+        found.extend(self.diagnose(now)?);
         match self.save() {
             // Peer addresses are only hints, so a failure to save them alone is not a settings problem.
             Err(_) if self.record.log == self.saved.log => Ok(found),
@@ -429,17 +426,13 @@ impl SettingsStore {
         if needs_restart { self.restart() } else { self.keep() }.map(|()| invalid)
     }
 
-    fn diagnose(&self, seen: &Observation, now: Instant) -> io::Result<Vec<Diagnostic>> {
+    fn diagnose(&self, now: Instant) -> io::Result<Vec<Diagnostic>> {
         let log = &self.record.log;
         let mut found: Vec<_> =
             log.rolled_back(&self.labels).into_iter().map(diagnostics::rolled_back).collect();
         found.extend(self.unverified.iter().map(|(id, (reason, _))| diagnostics::unverified(*id, *reason)));
         found.extend(self.pushed.guard().map(|_| diagnostics::guarded(self.record.joining)));
         found.extend(self.is_waiting.then(diagnostics::waiting));
-        let missed = |member: &MemberState| {
-            Some(diagnostics::undelivered(&member.name, log.undelivered(member.node, &member.labels)?))
-        };
-        found.extend(seen.earlier_releases.iter().filter_map(missed));
         if self.pushed.is_new() {
             // The file is expected to differ during a change. Only an unsigned push can stay in that state.
             let is_abandoned = self.record.pending.is_none() && self.lease_until <= now;
@@ -452,7 +445,7 @@ impl SettingsStore {
         found.extend(diagnostics::drift(&log.drift(&current, &self.labels)));
         found.extend(diagnostics::unsigned(&log.unsigned(&current, &self.labels)));
         found.extend(self.overridden(&current));
-        let files = self.source.settings().map(|loaded| loaded.base.pushed_files).unwrap_or_default();
+        let files = self.source.settings().map(|loaded| loaded.pushed_files).unwrap_or_default();
         found.extend(
             files.iter().filter(|file| file.is_outside).map(|pushed| diagnostics::outside(&pushed.file)),
         );

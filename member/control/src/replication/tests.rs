@@ -22,7 +22,7 @@ use super::{
     supervisor::has_storage,
 };
 
-/// A service with only `jobs.engine.connect`. Without a server, it simulates an earlier release.
+/// A service with only `jobs.engine.connect`. Without a server, it lacks that method.
 struct OneMethod(Option<Arc<LocalServer>>);
 
 impl Service for OneMethod {
@@ -161,7 +161,7 @@ async fn the_server_of_a_member_that_was_replaced_does_not_reach_the_others() {
 }
 
 #[tokio::test]
-async fn a_member_of_an_earlier_release_is_a_problem_until_it_is_upgraded() {
+async fn a_member_without_the_method_is_a_problem_until_it_is_upgraded() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
     let old = Member::start(&authority, home.path(), "press", false);

@@ -3,9 +3,8 @@
 //! Nodes decide a canary's outcome, but report it only until a newer version takes over. The desired state retains it.
 
 use lineside_wire::{
-    DesiredModel, DesiredParams, DesiredResult, HistoryEntry, ModelAction, ModelName, ModelVersion, Revision,
-    RolloutState, VersionState,
-    versions::{DesiredPage, RolloutOutcome},
+    DesiredModel, DesiredResult, HistoryEntry, ModelAction, ModelName, ModelVersion, Revision, RolloutState,
+    VersionState, versions::RolloutOutcome,
 };
 
 use super::{DESIRED_MODELS_MAX, DesiredState};
@@ -19,21 +18,10 @@ const REASON_CHARS_MAX: usize = 400;
 const CONTENT_CHARS_MAX: usize = 64;
 
 impl DesiredState {
-    /// Returns one page of `models.desired`, with the outcomes and places of its models.
-    #[must_use]
-    pub fn page_with_outcomes(&self, params: &DesiredParams) -> DesiredPage {
-        let DesiredResult { models, more } = self.page(params);
-        let outcomes = models.iter().filter_map(|model| self.outcomes.get(&model.name)).flatten().cloned();
-        let mut page = DesiredPage::default();
-        page.places = models.iter().flat_map(|model| self.places_of(&model.name)).collect();
-        (page.outcomes, page.models, page.more) = (Some(outcomes.collect()), models, more);
-        page
-    }
-
     /// Merges a page of another member's state.
-    pub fn merge_page(&mut self, page: &DesiredPage) {
+    pub fn merge_page(&mut self, page: &DesiredResult) {
         page.models.iter().for_each(|model| self.merge(model));
-        page.outcomes.iter().flatten().for_each(|outcome| self.merge_outcome(outcome.clone()));
+        page.outcomes.iter().for_each(|outcome| self.merge_outcome(outcome.clone()));
         page.places.iter().for_each(|place| self.merge_place(place.clone()));
     }
 
@@ -113,8 +101,7 @@ impl DesiredState {
         self.merge(&DesiredModel { name, versions: Vec::new(), history: vec![line] });
     }
 
-    /// Rolls back the failed versions below a newer one. Nodes no longer report those, and members of 0.6.0 know only
-    /// the entries, not the outcomes.
+    /// Rolls back the failed versions below a newer one. Nodes no longer report those.
     pub fn withdraw_failed(&mut self) {
         let is_due = |RolloutOutcome { name, version, .. }: &&RolloutOutcome| {
             self.has_failed(name, *version) && Some(*version) < self.highest_active(name)
@@ -180,7 +167,7 @@ mod tests {
 
     fn merged(states: &[&DesiredState]) -> DesiredState {
         let mut all = DesiredState::default();
-        states.iter().for_each(|state| all.merge_page(&state.page_with_outcomes(&DesiredParams::default())));
+        states.iter().for_each(|state| all.merge_page(&state.page(&lineside_wire::DesiredParams::default())));
         all
     }
 

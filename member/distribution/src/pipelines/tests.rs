@@ -29,7 +29,6 @@ impl Cluster {
     fn push_pipeline(&mut self, to: &str, copies: u16, place: &str, models: &[(&str, Option<u64>)]) {
         let pushed = self.push(to, "tray", 1, copies, place);
         pushed.serves = false;
-        restrict_to_new_formats(pushed);
         let used = |(name, version): &(&str, Option<u64>)| UsedModel {
             name: name.parse().unwrap(),
             version: version.map(ModelVersion),
@@ -65,7 +64,7 @@ impl Cluster {
     fn settle(&mut self) {
         for _ in 0..20 {
             let before = self.0.clone();
-            for name in before.iter().filter(|(_, shared)| shared.desired.is_some()).map(|(name, _)| *name) {
+            for name in before.keys().copied() {
                 let Plan { serve, discard, fetch, .. } = self.plan(name);
                 let own = self.0.get_mut(name).unwrap();
                 own.copies.retain(|copy| !discard.contains(copy));
@@ -93,10 +92,6 @@ impl Cluster {
             .filter(|(_, shared)| shared.copies.iter().any(is_match))
             .map(|(name, _)| *name)
             .collect()
-    }
-
-    fn machines(&self) -> Vec<Machine<'_>> {
-        self.0.iter().map(|(name, shared)| Machine { node: node_id(name), shared }).collect()
     }
 }
 
@@ -173,22 +168,4 @@ fn machine_without_memory_for_all_steps_is_not_chosen() {
     cluster.push_pipeline("a", 0, "", &BOTH);
     cluster.settle();
     assert_eq!(cluster.holders("tray", 1), ["a"]);
-}
-
-#[test]
-fn member_of_an_earlier_release_gets_no_replica_and_is_reported() {
-    let mut cluster = Cluster::of(&MACHINES);
-    for name in ["b", "c", "d"] {
-        cluster.0.get_mut(name).unwrap().desired = None;
-    }
-    cluster.push_pipeline("a", 2, "", &[]);
-    cluster.settle();
-    assert_eq!(cluster.holders("tray", 1), ["a", "e"]);
-    let machines = cluster.machines();
-    let warnings =
-        [0, 4].map(|own| release_warnings(machines[own], &machines, &|_| "old".to_owned())).concat();
-    assert!(
-        matches!(&warnings[..], [one] if one.message.starts_with("tray is not copied to old")),
-        "{warnings:?}"
-    );
 }

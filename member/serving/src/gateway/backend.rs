@@ -17,9 +17,9 @@ use lineside_balancer::{
 };
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_gateway::{
-    Administration, Change, Check, GatewayLoad, GatewayReport, InferenceBackend, Invitation, JobBackend,
-    LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry,
-    TrustReport, management::Management,
+    Administration, Change, Check, GatewayLoad, InferenceBackend, Invitation, JobBackend, LogControl,
+    Membership, MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
+    management::Management,
 };
 use lineside_member_control::{
     authority::trust_metrics::TrustMetrics,
@@ -87,52 +87,32 @@ impl InferenceBackend for ClusterBackend {
         lineside_node::measure_image(file)
     }
 
-    fn infer(&self, mut call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
-        if let Some(own) = &self.own_only {
-            return Box::pin(async move { own.infer(&call).await });
-        }
-        if self.in_background.load(Ordering::Relaxed) {
-            call.context.priority = self.lowest_priority(&call.params.model);
-        }
-        self.pool.infer_boxed(self.policy.tries(), call)
-    }
-
-    fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        if let Some(own) = &self.own_only {
-            return Box::pin(own.infer(call));
-        }
-        // A job's call needs a lower priority, so it is cloned.
-        if self.in_background.load(Ordering::Relaxed) {
-            return self.infer(call.clone());
-        }
-        self.pool.infer_borrowed(self.policy.tries(), call)
-    }
-
-    fn infer_tracked<'a>(
+    fn infer<'a>(
         &'a self,
         call: &'a InferCall,
         transit: &'a Transit,
     ) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        // All jobs together get one caller's share of a link.
-        if self.own_only.is_some() || self.in_background.load(Ordering::Relaxed) {
-            return self.infer_borrowed(call);
+        if let Some(own) = &self.own_only {
+            return Box::pin(own.infer(call));
         }
-        self.pool.infer_tracked(self.policy.tries(), call, transit)
+        if !self.in_background.load(Ordering::Relaxed) {
+            return self.pool.infer(call, Some(self.policy.tries()), Some(transit));
+        }
+        // Jobs come last, and together get one caller's share of a queue and of a link.
+        let mut call = call.clone();
+        (call.context.priority, call.params.client) = (self.lowest_priority(&call.params.model), 0);
+        Box::pin(async move { self.pool.infer(&call, Some(self.policy.tries()), None).await })
     }
 
     fn head_start(&self, predicted: InferCall, transit: &Transit) -> Option<HeadStart> {
         self.own_only.is_none().then(|| self.pool.head_start(predicted, transit))?
     }
 
-    fn generate(
-        &self,
-        mut call: TextCall,
-        excluded: Vec<NodeId>,
-    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
+    fn generate(&self, mut call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         if self.in_background.load(Ordering::Relaxed) {
             call.context.priority = u8::MAX;
         }
-        Box::pin(self.pool.generate_excluding(call, excluded))
+        Box::pin(self.pool.generate(call))
     }
 
     fn tokenize(
@@ -258,11 +238,6 @@ impl Telemetry for ClusterBackend {
     }
 
     fn gateway_loads(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayLoad)>> {
-        let reports = self.gateway_reports(deadline);
-        Box::pin(async move { reports.await.into_iter().map(|(node, report)| (node, report.base)).collect() })
-    }
-
-    fn gateway_reports(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayReport)>> {
         Box::pin(async move {
             let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
             let loads =
@@ -276,7 +251,6 @@ impl Telemetry for ClusterBackend {
             let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
             let responses = self.call_all(&others, method::GATEWAY_ACTIVITY, &Empty {}, deadline).await;
             let mut sum = ActivityResult::default();
-            // Gateways of an earlier release reject the method, and are skipped.
             responses.into_iter().flatten().for_each(|one| sum.add(one));
             sum
         })

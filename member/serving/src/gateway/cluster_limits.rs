@@ -39,7 +39,6 @@ pub struct ClusterLimits {
 /// Why the limits are not shared between another gateway and this one.
 #[derive(Clone, Copy)]
 enum Obstacle {
-    EarlierRelease,
     Off,
     OtherLimits,
     NoReport,
@@ -121,7 +120,6 @@ impl ClusterLimits {
                 Err(_) => Some(Obstacle::NoReport),
             },
             Ok(Err(CallFailure::Fault { fault, .. })) => Some(match fault.code {
-                FaultCode::MethodNotFound => Obstacle::EarlierRelease,
                 FaultCode::InvalidRequest => Obstacle::Off,
                 _ => Obstacle::NoReport,
             }),
@@ -144,7 +142,7 @@ impl ClusterLimits {
 
 impl Peer {
     fn record_fetch(&mut self, obstacle: Option<Obstacle>, now: Instant) {
-        let is_rejected = matches!(obstacle, Some(Obstacle::EarlierRelease | Obstacle::Off));
+        let is_rejected = matches!(obstacle, Some(Obstacle::Off));
         self.due = Some(if is_rejected { now + REJECTION_BACKOFF } else { now });
         let since = self.obstacle.map_or(now, |(_, since)| since);
         self.obstacle = obstacle.map(|obstacle| (obstacle, since));
@@ -153,7 +151,6 @@ impl Peer {
     fn warning(&self, now: Instant) -> Option<Diagnostic> {
         let (obstacle, _) = self.obstacle.filter(|(_, since)| *since + WARN_AFTER <= now)?;
         let reason = match obstacle {
-            Obstacle::EarlierRelease => "runs an earlier release: upgrade it",
             Obstacle::Off => "has gateway.cluster_limits off: turn it on there",
             Obstacle::OtherLimits => "has other limits: give all gateways the same rates and burst",
             Obstacle::NoReport => "does not report its use: check the network between the two",
@@ -190,8 +187,8 @@ mod tests {
         peer.record_fetch(Some(Obstacle::NoReport), start);
         assert_eq!((peer.warning(start), peer.due), (None, Some(start)));
         let later = start + WARN_AFTER;
-        peer.record_fetch(Some(Obstacle::EarlierRelease), later);
-        assert!(peer.warning(later).unwrap().message.contains("weld runs an earlier release"));
+        peer.record_fetch(Some(Obstacle::Off), later);
+        assert!(peer.warning(later).unwrap().message.contains("weld has gateway.cluster_limits off"));
         assert_eq!(peer.due, Some(later + REJECTION_BACKOFF));
         peer.record_fetch(None, later);
         assert_eq!(peer.warning(later), None);

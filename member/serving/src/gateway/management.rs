@@ -10,11 +10,11 @@ use lineside_gateway::management::{Management, Reading, Resources, RollbackCheck
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::fan_out::{self, AskError},
-    models::{RollbackOrder, ask_desired, await_withdrawal, check_rollback, push_targets},
+    models::{await_withdrawal, check_rollback, push_targets},
 };
 use lineside_wire::{
-    DesiredModel, DesiredParams, Empty, Fault, FaultCode, KeyLimit, ModelName, Rate, RollbackParams,
-    RollbackResult, Standing, StatisticsParams, StatisticsResult, method, versions::DesiredPage,
+    DesiredParams, DesiredResult, Empty, Fault, FaultCode, KeyLimit, ModelName, RollbackParams,
+    RollbackResult, Standing, StatisticsParams, StatisticsResult, method,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -39,23 +39,13 @@ impl Management for ClusterBackend {
         Box::pin(async { self.authority()?.run(|authority, now| authority.keys(now)).await })
     }
 
-    fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey> {
-        self.create_key_with_rate(order, None, end, by)
-    }
-
-    fn create_key_with_rate(
-        &self,
-        mut order: ApiKeyOrder,
-        rate: Option<Rate>,
-        end: u64,
-        by: String,
-    ) -> FaultFuture<'_, WholeApiKey> {
+    fn create_key(&self, mut order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey> {
         Box::pin(async move {
             let created = self.authority()?.run(move |authority, now| {
                 // Compute the lifetime only now, so that time in the queue cannot let the key outlive its creator's.
                 let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
                 order.lifetime = Some(Duration::from_secs(end.saturating_sub(now_s)));
-                authority.create_key_with_rate(&by, &order, rate, now)
+                authority.create_key(&by, &order, now)
             });
             created.await
         })
@@ -73,16 +63,8 @@ impl Management for ClusterBackend {
         })
     }
 
-    fn desired(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, Option<DesiredModel>> {
-        Box::pin(async move { Ok(self.desired_page(model, deadline).await?.models.pop()) })
-    }
-
-    fn desired_page(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, DesiredPage> {
+    fn desired(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, DesiredResult> {
         Box::pin(async move {
-            let roster = self.cluster_state.roster();
-            if let Some((_, page)) = ask_desired(self.pool.transport(), roster.rows(), &model).await {
-                return Ok(page);
-            }
             let params = DesiredParams { model: Some(model), after: None };
             self.call_distributor(method::MODELS_DESIRED, &params, deadline).await
         })
@@ -94,7 +76,7 @@ impl Management for ClusterBackend {
         by: String,
         deadline: Instant,
     ) -> FaultFuture<'_, RollbackResult> {
-        let order = RollbackOrder { name: params.name, to: params.to, by: Some(by) };
+        let order = RollbackParams { by: Some(by), ..params };
         Box::pin(async move {
             let result: RollbackResult =
                 self.call_distributor(method::MODELS_ROLLBACK, &order, deadline).await?;
@@ -131,7 +113,6 @@ impl Management for ClusterBackend {
                 self.call_all::<_, Resources>(&members, roles::MEMBER_RESOURCES, &Empty {}, deadline),
                 self.call_all::<_, StatisticsResult>(&nodes, method::MODELS_STATISTICS, &all, deadline),
             );
-            // A member of an earlier release reports no resources, but its inferences still count.
             let readings = members.iter().zip(resources).filter_map(|(member, resources)| {
                 let node = member.to.node;
                 let node_statistics =
@@ -140,8 +121,7 @@ impl Management for ClusterBackend {
                 let inferences = models.map(|models| {
                     models.iter().fold(0, |sum: u64, model| sum.saturating_add(model.success.count))
                 });
-                let resources = resources.ok().or_else(|| inferences.map(|_| Resources::default()))?;
-                Some(Reading { node, resources, inferences })
+                Some(Reading { node, resources: resources.ok()?, inferences })
             });
             readings.collect()
         })

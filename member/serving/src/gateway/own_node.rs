@@ -92,21 +92,11 @@ impl OwnNode for InProcessNode {
         payload: &PayloadBuilder,
         context: &CallContext,
     ) -> Option<BoxFuture<'static, Result<InferReply, CallFailure>>> {
-        self.infer_for(0, params, payload, context)
-    }
-
-    fn infer_for(
-        &self,
-        client: u16,
-        params: &InferParams,
-        payload: &PayloadBuilder,
-        context: &CallContext,
-    ) -> Option<BoxFuture<'static, Result<InferReply, CallFailure>>> {
         // Fall back to the network path, where the node rejects the call as cordoned, or holds it.
         if self.local.is_cordoned() || self.desired.is_behind() {
             return None;
         }
-        let call = self.service.infer_for(client, params, payload, context)?;
+        let call = self.service.infer(params, payload, context)?;
         let node = self.id;
         Some(Box::pin(async move {
             match call.await {

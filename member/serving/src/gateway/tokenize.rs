@@ -33,10 +33,6 @@ pub(super) async fn on_any_node(
             Ok(Ok(reply)) => return Ok(reply.payload),
             Ok(Err(CallFailure::Fault { fault, .. })) => match fault.code {
                 FaultCode::InvalidParams => return Err(fault),
-                // An older release denies permission for a method that it does not know.
-                FaultCode::MethodNotFound | FaultCode::PermissionDenied => {
-                    unavailable(&format!("{name} runs an older release; upgrade it"))
-                }
                 _ => fault,
             },
             Ok(Err(lost)) => unavailable(&lost.to_string()),

@@ -254,15 +254,13 @@ async fn read(store: Option<&Store>, request: Request, recording: bool) -> Resul
         (None, Request::Series(query)) => Series::empty(&query).map(to_json),
         (None, Request::Get(_) | Request::Image(_) | Request::Correct(..)) => Err(StoreError::NotFound),
         (Some(store), Request::Search(search)) => {
-            let found = SearchResult::new(store.page(*search).await?, recording);
+            let found = SearchResult::new(store.search(*search).await?, recording);
             Ok(worker_pool::run(found.page.records.len() * RECORD_BYTES, move || json(&found)).await)
         }
         (Some(store), Request::Series(query)) => store.series(query).await.map(to_json),
-        (Some(store), Request::Get(id)) => Ok(json(&store.record(&id).await?)),
+        (Some(store), Request::Get(id)) => Ok(json(&store.get(&id).await?)),
         (Some(store), Request::Image(id)) => Ok(store.image(&id).await?.1),
-        (Some(store), Request::Correct(id, correction)) => {
-            Ok(json(&store.set_correction(&id, correction).await?))
-        }
+        (Some(store), Request::Correct(id, correction)) => Ok(json(&store.correct(&id, correction).await?)),
     }
 }
 

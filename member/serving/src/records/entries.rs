@@ -14,6 +14,7 @@ const NEAR_THRESHOLD: f64 = 0.9;
 pub(super) fn of_prediction(prediction: &Observation<'_>, now_ms: u64) -> NewRecord {
     let total_ms = millis(prediction.duration);
     NewRecord {
+        client: prediction.client.cloned(),
         time_ms: now_ms.saturating_sub(total_ms as u64),
         station: None,
         part: prediction.part.map(str::to_owned),
@@ -39,6 +40,7 @@ pub(super) fn of_prediction(prediction: &Observation<'_>, now_ms: u64) -> NewRec
 
 pub(super) fn of_inspection(inspection: &Inspection, images_kept: u32) -> NewRecord {
     NewRecord {
+        client: inspection.client.clone(),
         time_ms: inspection.time_ms,
         station: Some(inspection.station.clone()),
         part: inspection.part.clone(),

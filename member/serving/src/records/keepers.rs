@@ -18,7 +18,7 @@ use lineside_member_control::{
     cluster::{local_member::LocalMember, state::ClusterState},
     data_dir::state_directory,
 };
-use lineside_mesh::{CallFailure, Destination, Incoming, Mesh, Outbound, Served};
+use lineside_mesh::{Destination, Incoming, Mesh, Outbound, Served};
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part, wall_clock};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -244,26 +244,12 @@ impl Keepers {
         let to = Destination { node: row.node, address: row.address };
         let is_done = match timeout_at(deadline, self.mesh.call(to, call)).await {
             Ok(Ok(reply)) => self.merge(&reply.payload).is_ok(),
-            Ok(Err(CallFailure::Fault { fault, .. })) if fault.code == FaultCode::MethodNotFound => {
-                self.note_earlier_release(row);
-                true
-            }
             Ok(Err(_)) | Err(_) => false,
         };
         if is_done {
             self.state().exchanged.insert(row.node, changes);
         }
         is_done
-    }
-
-    /// Opens an entry for a gateway of an earlier release, which does not report whether it keeps records. It may keep
-    /// some if the local settings enable recording.
-    fn note_earlier_release(&self, row: &MemberRow) {
-        let config = Arc::clone(&self.settings.borrow());
-        let is_on = !config.records.models.is_empty() || config.stations.iter().any(|station| station.record);
-        if is_on && row.member.as_ref().is_some_and(|member| member.gateway) {
-            self.state().ledger.open(row.node, &row.name, config.records.days_max, today());
-        }
     }
 
     fn merge(&self, json: &[u8]) -> Result<(), Fault> {

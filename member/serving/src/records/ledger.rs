@@ -26,7 +26,7 @@ struct Entry {
     name: String,
     /// When the entry was last confirmed, in days since 1970, so that it changes only once a day.
     day: u64,
-    /// The keeper's retention in days, counted from `day`. 0 in the file of an earlier release.
+    /// The keeper's retention in days, counted from `day`. 0 if it is not stored.
     days: u32,
     /// Counts the entry's changes, which orders them without a clock.
     revision: u64,

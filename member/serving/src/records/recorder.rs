@@ -17,7 +17,7 @@ use lineside_disk::FileWorker;
 use lineside_gateway::observe::{Observation, PredictionObserver};
 use lineside_member_config::Config;
 use lineside_member_control::{cluster::local_member::LocalMember, data_dir::state_directory};
-use lineside_records::{Details, Member, NewRecord, Settings, Store};
+use lineside_records::{Member, NewRecord, Settings, Store};
 use lineside_station::{Inspection, StationConfig};
 use lineside_wire::{Diagnostic, NodeId, RequestClient, Severity, wall_clock};
 use prometheus_client::registry::Registry;
@@ -200,10 +200,7 @@ impl Recorder {
     /// Records a station's result, if recording is enabled for the station or for its model.
     pub(crate) fn record_inspection(&self, station: &StationConfig, inspection: &Inspection) {
         if station.record || self.settings.load().includes(&inspection.model) {
-            self.submit(
-                entries::of_inspection(inspection, station.ok_images_kept),
-                inspection.client.as_ref(),
-            );
+            self.submit(entries::of_inspection(inspection, station.ok_images_kept));
         }
     }
 
@@ -214,9 +211,9 @@ impl Recorder {
         is_recorded && self.problem().is_some()
     }
 
-    fn submit(&self, record: NewRecord, client: Option<&RequestClient>) {
+    fn submit(&self, record: NewRecord) {
         match self.store.get() {
-            Some(store) => store.submit_with(record, Details::of_client(client.cloned())),
+            Some(store) => store.submit(record),
             None => _ = self.lost.fetch_add(1, Ordering::Relaxed),
         }
     }
@@ -261,10 +258,10 @@ impl PredictionObserver for Recorder {
     fn observe(&self, prediction: &Observation<'_>) {
         if self.settings.load().includes(prediction.model.as_str()) {
             let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
-            self.submit(
-                entries::of_prediction(prediction, u64::try_from(now.as_millis()).unwrap_or(u64::MAX)),
-                prediction.client,
-            );
+            self.submit(entries::of_prediction(
+                prediction,
+                u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+            ));
         }
     }
 }

@@ -40,10 +40,10 @@ pub(super) struct HeartbeatParams {
     order: Option<Order>,
 }
 
-/// The result of `stations.forward` for an image, whose file is the payload. An earlier release returns its list
-/// instead.
+/// The result of `stations.forward` for an image, whose file is the payload.
 #[derive(Deserialize, Serialize)]
 pub(super) struct ForwardedImage {
+    /// Always `true`.
     is_image: bool,
     pub(super) head: Option<ImageHead>,
 }
@@ -53,8 +53,7 @@ pub(super) struct ForwardedImage {
 pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
     Served::Later(Box::pin(async move {
         let outcome = match decode_part(&call.params) {
-            // A gateway of an earlier release, or one without the station's settings, does not know that this is a
-            // pair.
+            // A gateway without the station's settings does not know that this is a pair.
             Ok(Forward { trigger: Some(params), client, is_chosen: false, .. })
                 if directory.has_pair(&params.station) =>
             {
@@ -97,8 +96,7 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
 }
 
 impl Directory {
-    /// Returns another member's heartbeat, if it runs the station. An earlier release returns its list instead, which
-    /// gives `None`.
+    /// Returns another member's heartbeat, if it runs the station.
     pub(super) async fn heartbeat_at(
         &self,
         to: Destination,

@@ -24,8 +24,7 @@ impl Inspector for GatewayInspector {
         Box::pin(async move {
             let InspectRequest { station, config, recipe, mut image, deadline, .. } = request;
             let mut warning = None;
-            // Crop here and not on the node, so that the region also applies to pipelines, upstreams and nodes of
-            // earlier releases.
+            // Crop here and not on the node, so that the region also applies to pipelines and upstreams.
             if let Some(region) = recipe.region {
                 // Always use the worker pool, because a small file can hold a large image.
                 let crop = worker_pool::run(usize::MAX, move || {

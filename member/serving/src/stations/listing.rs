@@ -9,9 +9,8 @@ use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_gateway::stations::StationList;
 use lineside_member_control::cluster::fan_out;
-use lineside_mesh::{CallFailure, Destination, Outbound};
+use lineside_mesh::{Destination, Outbound};
 use lineside_station::StationConfig;
-use lineside_wire::FaultCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -78,14 +77,8 @@ impl Directory {
     /// Returns the stations that run on another member, or `None` if it does not respond.
     pub(super) async fn rows_at(&self, to: Destination) -> Option<Vec<Row>> {
         let call = Outbound::new(roles::STATIONS_FORWARD, Forward::default());
-        match timeout(LIST_TIMEOUT, self.mesh.call(to, call)).await.ok()? {
-            Ok(reply) => serde_json::from_slice(&reply.payload).ok(),
-            // An earlier release runs no stations.
-            Err(CallFailure::Fault { fault, .. }) if fault.code == FaultCode::MethodNotFound => {
-                Some(Vec::new())
-            }
-            Err(_) => None,
-        }
+        let reply = timeout(LIST_TIMEOUT, self.mesh.call(to, call)).await.ok()?.ok()?;
+        serde_json::from_slice(&reply.payload).ok()
     }
 
     /// Returns the rows of all members. A pair has two.

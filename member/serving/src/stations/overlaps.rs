@@ -14,7 +14,7 @@ pub(super) fn problem(row: &Map<String, Value>, all: &[Map<String, Value>]) -> O
     ))
 }
 
-/// A running station that is a PLC's client. Stations of an earlier release list no block, and are ignored.
+/// A running station that is a PLC's client.
 struct Client<'a> {
     name: &'a str,
     member: &'a str,

@@ -34,7 +34,6 @@ impl Directory {
         let (mut unresponsive, mut found) =
             (Vec::from_iter(members.filter(|member| !self.is_here(member))), Vec::new());
         for (other, reply) in others.iter().zip(join_all(calls).await) {
-            // An earlier release lists its stations instead.
             let count =
                 reply.ok().and_then(|reply| serde_json::from_slice::<usize>(&reply.ok()?.payload).ok());
             let Some(images) = count else { continue };

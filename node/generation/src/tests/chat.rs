@@ -155,7 +155,7 @@ async fn a_schema_applies_after_separate_reasoning_and_else_at_once() {
 }
 
 #[tokio::test]
-async fn only_generations_that_an_older_release_parses_differently_cannot_fail_over_to_it() {
+async fn only_separated_reasoning_and_a_continued_message_are_revised() {
     let model = TestModel::with_template(1, Some(TEMPLATE));
     for (more, is_revised) in [(json!({}), true), (json!({"reasoning_format": null}), false)] {
         let request = chat("<think>Hm.", &more);
@@ -199,7 +199,6 @@ async fn a_final_message_of_the_assistant_is_continued() {
     ] {
         assert_eq!(Run::of(&model, chat(script, &more)).await.unwrap().after(&[]), expected, "{more}");
     }
-    // An older release would begin a new message, with or without reasoning.
     let run = Run::of(&model, chat("It is four.", &json!({"messages": begun}))).await.unwrap();
     assert!(run.start.is_revised && !run.tokens.iter().any(|token| token.has_skipped_reasoning));
     let both = json!({"messages": begun, "continue_final_message": true, "response_format": seven()});

@@ -152,7 +152,7 @@ impl Architecture {
         Ok(Self { family, context, layers, width, heads, kv_heads, head_size, epsilon, scales })
     }
 
-    /// Whether earlier releases served this file with another graph.
+    /// Whether the cache may hold a graph of this file with wrong tables.
     pub(super) fn is_corrected(&self) -> bool {
         self.layers.iter().filter_map(|layer| layer.rope).any(|rope| rope.is_corrected)
     }

@@ -36,7 +36,7 @@ pub(super) struct Rope {
     attention_factor: f64,
     /// The one of [`FACTOR_TENSORS`] that applies.
     pub(super) factors: Option<&'static str>,
-    /// Earlier releases accepted these entries and computed other tables.
+    /// Whether the cache may hold other tables for these entries.
     pub(super) is_corrected: bool,
 }
 

@@ -30,7 +30,7 @@ fn open(
     let metadata = metadata.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     let graph = ScannedModel { metadata, ..ScannedModel::default() };
     let model = TaskModel { signature, folder: &folder, graph: &graph, append_command: &str::to_owned };
-    Tasks::open_analyzed(&settings, model, &lineside_node_repository::scan::GraphAnalysis::default(), None)
+    Tasks::open(&settings, model, &lineside_node_repository::scan::GraphAnalysis::default(), None)
 }
 
 #[test]

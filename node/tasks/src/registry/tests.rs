@@ -202,9 +202,7 @@ fn loaded(settings: &Settings, metadata: &[(&str, &str)]) -> Tasks {
     let graph = ScannedModel { metadata, ..ScannedModel::default() };
     let model =
         TaskModel { signature: &signature, folder: &folder, graph: &graph, append_command: &str::to_owned };
-    Tasks::open_analyzed(settings, model, &lineside_node_repository::scan::GraphAnalysis::default(), None)
-        .unwrap()
-        .0
+    Tasks::open(settings, model, &lineside_node_repository::scan::GraphAnalysis::default(), None).unwrap().0
 }
 
 const EXPORT: [(&str, &str); 3] = [("task", "classify"), ("names", "['dent', 'good']"), ("imgsz", "[8, 8]")];

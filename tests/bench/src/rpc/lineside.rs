@@ -115,15 +115,7 @@ impl Caller for Calls {
                 let length = request.len() as u64;
                 let input = Tensor::new("x", Datatype::Uint8, vec![length], request.clone())?;
                 let (inputs, payload) = join_tensors(&[input]);
-                let params = InferParams {
-                    model,
-                    version: None,
-                    inputs,
-                    outputs: Vec::new(),
-                    parameters: Parameters::new(),
-                    task: None,
-                    classification: Default::default(),
-                };
+                let params = InferParams { inputs, ..InferParams::new(model) };
                 let context = CallContext { timeout_us: Some(10_000_000), ..CallContext::default() };
                 let outbound = Outbound { method: method::INFER, context, params, payload };
                 let reply = mesh.call(to, outbound).await?;

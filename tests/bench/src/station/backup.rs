@@ -17,7 +17,7 @@ use lineside_lab::{
     line::{Camera, station_settings},
     trays::PIPELINE,
 };
-use lineside_records::{Details, Member, NewRecord, Settings, Store, Verdict};
+use lineside_records::{Member, NewRecord, Settings, Store, Verdict};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
@@ -132,15 +132,12 @@ async fn fill(directory: &Path, count: u64) -> anyhow::Result<()> {
     let image: Bytes = (0..IMAGE_BYTES).map(|_| random.random::<u8>()).collect();
     for index in 0..count {
         let has_image = index.is_multiple_of(RECORDS_PER_IMAGE);
-        store.submit_with(
-            NewRecord {
-                time_ms: time_ms + index,
-                verdict: if has_image { Verdict::Nok } else { Verdict::Ok },
-                image: has_image.then(|| image.clone()),
-                ..search::record(index, count, &mut random)
-            },
-            Details::default(),
-        );
+        store.submit(NewRecord {
+            time_ms: time_ms + index,
+            verdict: if has_image { Verdict::Nok } else { Verdict::Ok },
+            image: has_image.then(|| image.clone()),
+            ..search::record(index, count, &mut random)
+        });
         if index.is_multiple_of(BATCH) {
             store.flush().await;
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use lineside_lab::Http;
 use lineside_records::{
-    Correction, Details, Filter, Member, NewRecord, PredictionJson, Search, Settings, Store, Verdict,
+    Correction, Filter, Member, NewRecord, PredictionJson, Search, Settings, Store, Verdict,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
@@ -95,20 +95,20 @@ async fn fill(directory: &Path, since_ms: u64, count: u64) -> anyhow::Result<u64
     let store = Store::open(directory, member, &Settings::default())?;
     let mut random = StdRng::seed_from_u64(0);
     for index in 0..count {
-        store.submit_with(
-            NewRecord { time_ms: since_ms + index * WEEK_MS / count, ..record(index, count, &mut random) },
-            Details::default(),
-        );
+        store.submit(NewRecord {
+            time_ms: since_ms + index * WEEK_MS / count,
+            ..record(index, count, &mut random)
+        });
         if index.is_multiple_of(BATCH) {
             store.flush().await;
         }
     }
     store.flush().await;
     let filter = Filter { until_ms: Some(since_ms + HOUR_MS), ..Filter::default() };
-    for record in store.page(Search { filter, cursor: None, limit: 10 }).await?.records {
+    for record in store.search(Search { filter, cursor: None, limit: 10 }).await?.records {
         let correction =
             Correction { by: NAME.to_owned(), time_ms: since_ms, verdict: Verdict::Nok, label: None };
-        store.set_correction(&record.base.id, Some(correction)).await?;
+        store.correct(&record.id, Some(correction)).await?;
     }
     store.close().await;
     let health = store.health();

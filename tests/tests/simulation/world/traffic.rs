@@ -57,15 +57,7 @@ impl World {
             && within >= super::super::ledger::ENOUGH;
         self.note(|| format!("request {place} at {gateway}, within {within:?}, good: {good:?}, {session:?}"));
         let call = InferCall {
-            params: InferParams {
-                model: "add".parse().expect("a model name"),
-                version: None,
-                inputs: Vec::new(),
-                outputs: Vec::new(),
-                parameters: Default::default(),
-                task: None,
-                classification: Default::default(),
-            },
+            params: InferParams::new("add".parse().expect("a model name")),
             payload: PayloadBuilder::new(),
             deadline,
             context: CallContext {
@@ -102,7 +94,7 @@ impl World {
             _ => Arc::clone(&gateway.pool),
         };
         let task = async move {
-            let result = pool.infer(call).await;
+            let result = pool.infer(&call, None, None).await;
             if loses && result.is_err() {
                 std::future::pending::<()>().await;
             }

@@ -212,7 +212,7 @@ async fn remove(admin: &Client, version: u64, row: &MemberRow) -> Attempt {
 
 async fn roll_back(admin: &Client, version: u64, to: u64, row: &MemberRow) -> Attempt {
     let Ok(name) = PUSHED_MODEL.parse() else { return Attempt::Rejected("invalid name".to_owned()) };
-    let params = RollbackParams { name, to: Some(ModelVersion(to)) };
+    let params = RollbackParams { name, to: Some(ModelVersion(to)), by: None };
     match admin.ask_member::<_, RollbackResult>(row.node, method::MODELS_ROLLBACK, &params).await {
         Ok(result) if result.rolled_back.contains(&ModelVersion(version)) => Attempt::Done,
         // The member is cut off from the one that has the version, or an earlier attempt has succeeded.

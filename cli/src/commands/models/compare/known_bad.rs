@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lineside_member::KnownBadOrder;
-use lineside_records::{Filter, InspectionRecord, Verdict};
+use lineside_records::{Filter, Record, Verdict};
 use lineside_wire::ModelName;
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ pub(in crate::commands::models) fn for_member(
 }
 
 /// Returns the records that a person confirmed as bad, and then the other NOK ones.
-async fn sample(source: &Source<'_>, model: &ModelName) -> Result<Vec<InspectionRecord>, Failure> {
+async fn sample(source: &Source<'_>, model: &ModelName) -> Result<Vec<Record>, Failure> {
     let all = Filter { model: Some(model.to_string()), has_image: Some(true), ..Filter::default() };
     let mut records =
         source.search(Filter { corrected: Some(true), ..all.clone() }, SAMPLE_MAX).all().await?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use lineside_node::{Opening, Sha256};
-use lineside_records::{Filter, InspectionRecord, PAGE_RECORDS_MAX, Verdict};
+use lineside_records::{Filter, PAGE_RECORDS_MAX, Record, Verdict};
 use lineside_teach_engine::{
     replay::{Order, Pair, Replay, Setup, as_inspected, taught_images, with_heatmap},
     runner::Runner,
@@ -92,7 +92,7 @@ impl Replayer<'_> {
         Ok(replay)
     }
 
-    async fn records(&self, station: &str, pair: &Pair) -> Result<Vec<InspectionRecord>, Failure> {
+    async fn records(&self, station: &str, pair: &Pair) -> Result<Vec<Record>, Failure> {
         let mut records = Vec::new();
         for (verdict, is_stored, count) in REPLAYED {
             let (station, verdicts) = (Some(station.to_owned()), vec![verdict]);

@@ -98,7 +98,7 @@ impl<'a> Repositories<'a> {
         Side { repository, description, inherited: Vec::new(), legacy_models }
     }
 
-    /// Runs the cluster's models as it does: one that states no normalisation serves only if an earlier release had it.
+    /// Runs the cluster's models as it does: one that states no normalisation serves only if it is a legacy model.
     fn keep_scale(&self, side: &Side) -> Result<(), Failure> {
         Ok(self
             .legacy_models

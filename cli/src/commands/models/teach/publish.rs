@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lineside_client::Client;
 use lineside_node::{Opening, Sha256};
-use lineside_records::{Filter, InspectionRecord, Verdict};
+use lineside_records::{Filter, Record, Verdict};
 use lineside_teach_engine::{comparison::Report, store::Store, teaching::Taught};
 use lineside_wire::{MemberRow, ModelInfo, ModelName, ModelVersion, method};
 use serde::Serialize;
@@ -119,7 +119,7 @@ impl Publisher<'_> {
     /// teaching.
     async fn compare(&self, client: &Client, replayed: &ModelName) -> Result<Option<Report>, Failure> {
         let source = Source::find(client).await?;
-        let (mut records, mut more, mut unreachable) = (Vec::<InspectionRecord>::new(), false, Vec::new());
+        let (mut records, mut more, mut unreachable) = (Vec::<Record>::new(), false, Vec::new());
         for (verdict, limit) in REPLAYED {
             let (model, verdicts) = (Some(replayed.to_string()), vec![verdict]);
             let mut pages =

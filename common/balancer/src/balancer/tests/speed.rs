@@ -17,7 +17,7 @@ struct Plant {
     fixture: Fixture,
     /// Each node's time for a small call of `add`.
     times: BTreeMap<String, Duration>,
-    /// The time of a warm-up run, where that differs. `None` is a node of an earlier release.
+    /// The time of a warm-up run, where that differs. `None` is a node that cannot probe.
     warm_ups: BTreeMap<String, Option<Duration>>,
     /// The time of an image on the link, where it matters.
     links: BTreeMap<String, Duration>,

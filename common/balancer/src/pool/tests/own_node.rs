@@ -143,7 +143,7 @@ async fn a_call_here_is_cancelled_with_its_caller_and_at_its_deadline() {
     let (fixture, here) = Fixture::with_press_here([("press", Manner::Silent)]);
     assert!(tokio::time::timeout(Duration::from_millis(50), fixture.send()).await.is_err());
     assert_eq!((fixture.in_flight(), here.network.open.load(Relaxed)), (0, 0));
-    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let error = fixture.pool.infer(&call(Duration::from_secs(1)), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, executed: Executed::Maybe }), "{error:?}");
     assert_eq!((fixture.in_flight(), here.network.open.load(Relaxed)), (0, 0));
 }

@@ -14,7 +14,7 @@ const fn millis(millis: u64) -> Duration {
 
 impl Fixture {
     fn tries(&mut self) -> &mut Tries {
-        &mut Arc::get_mut(&mut self.pool).unwrap().tries
+        Arc::make_mut(&mut Arc::get_mut(&mut self.pool).unwrap().tries)
     }
 
     fn counted(&self, why: Why) -> u64 {
@@ -102,7 +102,7 @@ async fn a_stalled_node_that_answers_after_all_may_win() {
 async fn when_both_nodes_stall_and_break_the_call_is_lost_once() {
     let breaks = Manner::Breaks(millis(900));
     let fixture = Fixture::with([("press", STALLED), ("weld", breaks), ("saw", QUICK)]);
-    let press = fixture.pool.infer(call(Duration::from_secs(2))).await;
+    let press = fixture.pool.infer(&call(Duration::from_secs(2)), None, None).await;
     let error = press.unwrap_err();
     // The press never says anything, so the deadline ends it; both may have run, so no third was asked.
     assert!(matches!(error, CallError::Late { attempts: 2, executed: Executed::Maybe }), "{error:?}");
@@ -123,7 +123,7 @@ async fn a_first_that_fails_leaves_the_call_to_the_second_that_runs() {
     let fixture = Fixture::with([("press", STALLED), ("weld", Manner::Works(millis(700)))]);
     let pool = Arc::clone(&fixture.pool);
     let mut calls = tokio::task::JoinSet::new();
-    calls.spawn(async move { pool.infer(call(Duration::from_secs(10))).await });
+    calls.spawn(async move { pool.infer(&call(Duration::from_secs(10)), None, None).await });
     sleep(millis(400)).await;
     assert_eq!(fixture.network.open.load(Relaxed), 2);
     let reply = calls.join_next().await.unwrap().unwrap().unwrap();
@@ -134,7 +134,7 @@ async fn a_first_that_fails_leaves_the_call_to_the_second_that_runs() {
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_waits_for_its_stalled_node() {
     let fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
-    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let error = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
     assert_eq!(fixture.asked(), [id("press")]);
     assert_eq!(fixture.pool.counts().stalls, 1);
@@ -154,7 +154,7 @@ async fn a_call_that_waits_for_a_connection_moves_on_and_costs_no_repeat() {
     let fixture = Fixture::with([("press", connects)]);
     assert_eq!(fixture.send().await.unwrap().report.attempts, 1);
     let fixture = Fixture::with([("press", connects), ("weld", QUICK)]);
-    let reply = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap();
+    let reply = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("press"), 1));
 }
 
@@ -162,7 +162,7 @@ async fn a_call_that_waits_for_a_connection_moves_on_and_costs_no_repeat() {
 async fn without_a_budget_a_call_waits_for_the_node_it_has() {
     let fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
     fixture.empty_the_budget();
-    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let error = fixture.pool.infer(&call(Duration::from_secs(1)), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
     assert_eq!(fixture.pool.counts().refused, 1);
 }
@@ -177,7 +177,7 @@ async fn a_second_try_that_was_not_allowed_begins_as_soon_as_it_is() {
         let asked = fixture.asked().len();
         let begun = Instant::now();
         while !fixture.asked()[asked..].contains(&id("press")) {
-            let reply = fixture.pool.infer(call(Duration::from_secs(20))).await.unwrap();
+            let reply = fixture.pool.infer(&call(Duration::from_secs(20)), None, None).await.unwrap();
             assert_eq!(reply.report.node, id("weld"), "{press:?}");
         }
         assert!(begun.elapsed() <= Budget::ttl() + Duration::from_secs(1), "{:?}", begun.elapsed());
@@ -205,7 +205,7 @@ async fn a_few_calls_that_met_a_fault_do_not_make_all_others_wait_as_long() {
 async fn who_does_not_want_it_waits_for_quic() {
     let mut fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
     fixture.tries().stall_after = None;
-    assert!(fixture.pool.infer(call(Duration::from_secs(1))).await.is_err());
+    assert!(fixture.pool.infer(&call(Duration::from_secs(1)), None, None).await.is_err());
     assert_eq!(fixture.asked(), [id("press")]);
 }
 
@@ -277,14 +277,17 @@ async fn a_model_that_fails_on_two_nodes_is_the_inputs_fault() {
     let fixture = Fixture::with([("press", fails)]);
     assert_eq!(fixture.send().await.unwrap_err().attempts(), 1);
     let fixture = Fixture::with([("press", fails), ("weld", QUICK)]);
-    assert_eq!(fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err().attempts(), 1);
+    assert_eq!(
+        fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap_err().attempts(),
+        1
+    );
     assert_eq!(fixture.failures("press"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_opinion_that_never_comes_leaves_the_first() {
     let fixture = Fixture::with([("press", Manner::ModelFails(millis(2))), ("weld", Manner::Silent)]);
-    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let error = fixture.pool.infer(&call(Duration::from_secs(1)), None, None).await.unwrap_err();
     assert_eq!(error.fault().code, FaultCode::InferenceFailed, "{error:?}");
     assert_eq!(fixture.failures("press"), 0);
 }
@@ -331,7 +334,7 @@ async fn hedges_are_at_most_one_call_in_twenty_and_none_of_a_session() {
     fixture.network.set("press", Manner::Works(millis(40)));
     fixture.network.set("weld", Manner::Works(millis(40)));
     let session = of_session(&["press", "weld"]);
-    fixture.pool.infer(session).await.unwrap();
+    fixture.pool.infer(&session, None, None).await.unwrap();
     assert_eq!(fixture.counted(Why::Hedge), 0);
     for _ in 0..200 {
         fixture.send().await.unwrap();
@@ -412,7 +415,7 @@ async fn a_call_that_takes_too_long_is_tried_elsewhere_within_the_budget_and_nev
     assert_eq!((fixture.counted(Why::Slow), fixture.pool.counts().refused), (0, 1));
     // The budget is whole again.
     sleep(Duration::from_secs(20)).await;
-    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let error = fixture.pool.infer(&of_session(&["press", "weld"]), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
     assert_eq!(fixture.counted(Why::Slow), 0);
 }
@@ -495,10 +498,10 @@ async fn a_call_that_was_sent_since_the_last_look_may_have_run() {
     // Connected after the last look before the deadline, and it hangs.
     let connects = Manner::Connects(millis(380), Duration::from_secs(60));
     let fixture = Fixture::with([("press", connects)]);
-    let error = fixture.pool.infer(call(millis(400))).await.unwrap_err();
+    let error = fixture.pool.infer(&call(millis(400)), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { executed: Executed::Maybe, .. }), "{error:?}");
     let fixture = Fixture::with([("press", Manner::Connects(Duration::from_secs(1), Duration::ZERO))]);
-    let error = fixture.pool.infer(call(millis(400))).await.unwrap_err();
+    let error = fixture.pool.infer(&call(millis(400)), None, None).await.unwrap_err();
     assert!(matches!(error, CallError::Late { executed: Executed::No, .. }), "{error:?}");
 }
 
@@ -589,7 +592,7 @@ proptest! {
             let within = Duration::from_secs(3);
             let wanted = if of_a_session { InferCall { deadline: Instant::now() + within, ..of_session(&["press"]) } } else { call(within) };
             let start = Instant::now();
-            let result = fixture.pool.infer(wanted).await;
+            let result = fixture.pool.infer(&wanted, None, None).await;
             assert!(start.elapsed() <= within + millis(25), "{:?}", start.elapsed());
             // Nothing goes on behind the caller's back.
             assert!(fixture.cancelled_all());

@@ -47,7 +47,7 @@ pub struct KeyRequest {
     pub methods: Vec<String>,
     pub models: Option<Vec<String>>,
     pub lifetime: Option<Duration>,
-    pub rate: Option<u32>,
+    pub rate: Option<Rate>,
     pub burst: Option<u32>,
     pub local_only: Option<bool>,
 }
@@ -84,18 +84,6 @@ impl Delegation {
     /// # Errors
     /// The key's rights would exceed the caller's. The message explains how.
     pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), String> {
-        self.order_with_rate(request, None).map(|(order, end, _)| (order, end))
-    }
-
-    /// Like [`Self::order`], where `exact_rate` replaces the request's whole one. Also returns the key's exact rate.
-    ///
-    /// # Errors
-    /// Those of [`Self::order`].
-    pub fn order_with_rate(
-        &self,
-        request: KeyRequest,
-        exact_rate: Option<Rate>,
-    ) -> Result<(ApiKeyOrder, u64, Option<Rate>), String> {
         let KeyRequest { name, mut methods, models, lifetime, rate, burst, local_only } = request;
         let own = self.own.as_deref();
         let is_named = methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY);
@@ -103,11 +91,11 @@ impl Delegation {
             methods.push(API_KEY_LOCAL_ONLY.to_owned());
         }
         let models = models.or_else(|| Some(own?.models.clone())).unwrap_or_else(|| vec!["*".to_owned()]);
-        let (exact_rate, burst) = match (exact_rate, rate, self.own_limit()) {
-            (None, None, Some(own)) => (Some(own.rate), burst.or(own.burst.map(NonZeroU32::get))),
-            _ => (exact_rate.or_else(|| Some(NonZeroU32::new(rate?)?.into())), burst),
+        let (rate, burst) = match (rate, self.own_limit()) {
+            (None, Some(own)) => (Some(own.rate), burst.or(own.burst.map(NonZeroU32::get))),
+            _ => (rate, burst),
         };
-        let limit = exact_rate.map(|rate| KeyLimit::new(rate, burst.and_then(NonZeroU32::new)));
+        let limit = rate.map(|rate| KeyLimit::new(rate, burst.and_then(NonZeroU32::new)));
         let latest = self.latest_expiry(&methods);
         let end = match lifetime {
             Some(lifetime) => self.now.saturating_add(lifetime.as_secs()),
@@ -115,9 +103,8 @@ impl Delegation {
         };
         self.check_rights(&models, &methods, limit)?;
         self.check_expiry(&methods, end)?;
-        let rate = KeyLimit::to_whole(limit).0.or(rate);
         let lifetime = Some(Duration::from_secs(end.saturating_sub(self.now)));
-        Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end, exact_rate))
+        Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end))
     }
 
     /// Whether the caller may see a key, which must name no model outside the caller's scope.
@@ -263,7 +250,7 @@ mod tests {
         let own = of(&["weld-*"], &["infer", "local-only"], Some(5));
         let (order, end) = own.order(key_request(&["infer"])).unwrap();
         assert_eq!((order.models, order.methods), (texts(&["weld-*"]), texts(&["infer", "local-only"])));
-        assert_eq!((order.rate, end), (Some(5), NOW + HOUR));
+        assert_eq!((order.rate, end), ("5".parse().ok(), NOW + HOUR));
     }
 
     #[test]
@@ -280,9 +267,16 @@ mod tests {
     #[test]
     fn a_rate_of_its_own_does_not_lift_that_of_the_gateway() {
         let own = Delegation { default_quota: Some((10.0, 20)), ..of(&["*"], &["infer"], None) };
-        let with = |rate, burst| own.order(KeyRequest { rate, burst, ..key_request(&["infer"]) }).is_ok();
-        assert!(with(None, None) && with(Some(10), Some(20)));
-        assert!(!with(Some(11), None) && !with(Some(1), Some(21)));
+        let with = |rate: Option<&str>, burst| {
+            own.order(KeyRequest {
+                rate: rate.map(|rate| rate.parse().unwrap()),
+                burst,
+                ..key_request(&["infer"])
+            })
+            .is_ok()
+        };
+        assert!(with(None, None) && with(Some("10"), Some(20)));
+        assert!(!with(Some("11"), None) && !with(Some("1"), Some(21)));
     }
 
     #[test]
@@ -291,14 +285,15 @@ mod tests {
         let own = of(&["*"], &["infer"], Some(1));
         let key = ApiKey::clone(own.own.as_ref().unwrap());
         let child = ApiKey { id: [3; 8].into(), ..key.clone() };
-        let keys =
-            KeyRing::with_limits([(key, limit("30/min")), (child, limit("10/min"))], &KeyRing::default());
+        let keys = KeyRing::new([(key, limit("30/min")), (child, limit("10/min"))], &KeyRing::default());
         let own = Delegation { keys: Arc::new(keys), ..own };
         let order = |rate: Option<&str>| {
-            let made = own.order_with_rate(key_request(&["infer"]), rate.map(|rate| rate.parse().unwrap()));
-            made.ok().map(|(order, _, rate)| (order.rate, rate.unwrap().to_string()))
+            let rate = rate.map(|rate| rate.parse().unwrap());
+            own.order(KeyRequest { rate, ..key_request(&["infer"]) })
+                .ok()
+                .map(|(order, _)| order.rate.unwrap().to_string())
         };
-        assert_eq!(order(None), Some((Some(1), "30/min".to_owned())));
+        assert_eq!(order(None), Some("30/min".to_owned()));
         assert_eq!([order(Some("0.5")).is_some(), order(Some("31/min")).is_some()], [true, false]);
 
         let row = ApiKeyRow {

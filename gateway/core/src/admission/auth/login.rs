@@ -20,7 +20,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    Auth, Caller, LoginResponse, Origin, UNAUTHENTICATED, Who, seconds,
+    Auth, Caller, LoginResult, Origin, UNAUTHENTICATED, Who, seconds,
     sessions::{SESSION_LIFETIME, Sessions, User},
 };
 use crate::{config::Tls, errors::Rejection, transport::proxies};
@@ -90,11 +90,11 @@ impl Auth {
         role: AccessRole,
         has_passphrase: bool,
         http: SocketAddr,
-    ) -> LoginResponse {
+    ) -> LoginResult {
         let (secret, user) = (rand::random::<u128>(), User { name, role, has_passphrase });
         let expires = self.login.sessions().add_code(secret, user, seconds(self.clock.now()));
         let code = format!("{CODE_PREFIX}{secret:032x}");
-        LoginResponse {
+        LoginResult {
             code,
             expires,
             http: http.to_string(),

@@ -27,7 +27,7 @@ struct Entry {
 
 impl KeyRing {
     /// Creates a ring with these keys and their limits. Limiters and counters of `before` keep their state.
-    pub fn with_limits(keys: impl IntoIterator<Item = (ApiKey, Option<KeyLimit>)>, before: &Self) -> Self {
+    pub fn new(keys: impl IntoIterator<Item = (ApiKey, Option<KeyLimit>)>, before: &Self) -> Self {
         let mut ring = Self::default();
         for (key, limit) in keys {
             let own = limit.map(|limit| {

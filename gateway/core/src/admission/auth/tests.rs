@@ -55,7 +55,7 @@ fn certificate(role: Role) -> Arc<PeerIdentity> {
 #[test]
 fn a_key_is_valid_until_its_end_and_only_whole() {
     let key = ApiKey { expires: Some(1_000), ..api_key(&["*"], &["infer"]) };
-    let ring = KeyRing::with_limits([(key, None)], &KeyRing::default());
+    let ring = KeyRing::new([(key, None)], &KeyRing::default());
     assert!(ring.find(TEXT.as_bytes(), 999).is_some());
     assert!(ring.find(TEXT.as_bytes(), 1_000).is_none(), "its time is over");
     for wrong in
@@ -64,7 +64,7 @@ fn a_key_is_valid_until_its_end_and_only_whole() {
         assert!(ring.find(wrong.as_bytes(), 1).is_none(), "{wrong}");
     }
     assert!(ring.find(&[0xff; 64], 1).is_none());
-    assert!(KeyRing::with_limits(Vec::new(), &ring).find(TEXT.as_bytes(), 1).is_none(), "revoked");
+    assert!(KeyRing::new(Vec::new(), &ring).find(TEXT.as_bytes(), 1).is_none(), "revoked");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
 async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
     let key = api_key(&["*"], &["infer"]);
     let ring = |burst: Option<u32>, before: &KeyRing| {
-        KeyRing::with_limits([(key.clone(), KeyLimit::of_whole(burst.and(Some(1)), burst))], before)
+        KeyRing::new([(key.clone(), KeyLimit::of_whole(burst.and(Some(1)), burst))], before)
     };
     let charged =
         |ring: &KeyRing| ring.limiter(*key.id).expect("its own").charge(ClientKey::Key(*key.id), 2).is_ok();

@@ -119,7 +119,7 @@ mod tests {
                 client.charge(ClientKey::Peer(peer), 500).is_ok(),
                 client.charge(ClientKey::Key([3; 8]), 500).is_ok(),
                 keys.limiter(*key().id).unwrap().charge(ClientKey::Key([1; 8]), 500).is_ok(),
-                limits.charge_in_batch(name, None, None, bytes, |_, _| ClientKey::OtherModels, left).is_ok(),
+                limits.charge(name, None, None, bytes, |_, _| ClientKey::OtherModels, left).is_ok(),
                 model.charge(ClientKey::Model(shared.limits.names.hash(b"add")), 500).is_ok(),
                 model.charge(ClientKey::OtherModels, 500).is_ok(),
             ]

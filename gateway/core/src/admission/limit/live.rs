@@ -91,14 +91,8 @@ impl RateLimits {
             if has_bucket(key) || is_known_model(name) { key } else { ClientKey::OtherModels }
         };
         let batch = caller.batch.as_ref();
-        let charged = self.limits.load().charge_in_batch(
-            caller.charged,
-            key_limiter,
-            batch,
-            cost,
-            model_key,
-            allowances,
-        );
+        let charged =
+            self.limits.load().charge(caller.charged, key_limiter, batch, cost, model_key, allowances);
         charged.map_err(|limited| {
             self.rejections.limited(limited.limit);
             limited.with_jitter(rand::random())

@@ -129,8 +129,7 @@ impl Cluster {
         let limits = &self.limits[at];
         let charge = |batch: Option<&Batch>, cost: Cost<'_>| {
             let key = |name: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::Model(name.len() as u64);
-            let charged =
-                limits.charge_in_batch(self.client, None, batch, cost, key, &mut Allowances::default());
+            let charged = limits.charge(self.client, None, batch, cost, key, &mut Allowances::default());
             charged.map_err(|limited| limited.retry_after)
         };
         let (bytes, (model, items)) = (request.bytes, request.calls[0]);

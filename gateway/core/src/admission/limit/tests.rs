@@ -173,7 +173,7 @@ fn embed(limits: &Limits<FakeRelativeClock>, texts: u32) -> Result<(), (Limit, D
     stages.into_iter().try_for_each(|cost| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
         let charged =
-            limits.charge_in_batch(ClientKey::Key([1; 8]), None, None, cost, key, &mut Allowances::default());
+            limits.charge(ClientKey::Key([1; 8]), None, None, cost, key, &mut Allowances::default());
         charged.map_err(|limited| (limited.limit, limited.retry_after))
     })
 }
@@ -259,7 +259,7 @@ fn each_limit_is_asked_in_its_turn_and_says_who_it_is() {
         let key = |name: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::Model(name.len() as u64);
         let cost = Cost { bytes, model, ..Cost::ONE };
         let mut left = Allowances::default();
-        let charged = limits.charge_in_batch(client, None, None, cost, key, &mut left);
+        let charged = limits.charge(client, None, None, cost, key, &mut left);
         (charged.map_err(|limited| limited.limit), left)
     };
     assert_eq!(charge(press, 60, Some("weld")).0, Ok(()));
@@ -290,7 +290,7 @@ fn bytes_are_told_as_the_draft_names_them() {
     let mut headers = HeaderMap::new();
     let cost = Cost::of_bytes(30);
     limits
-        .charge_in_batch(ClientKey::Key([1; 8]), None, None, cost, |_, _| ClientKey::OtherModels, &mut left)
+        .charge(ClientKey::Key([1; 8]), None, None, cost, |_, _| ClientKey::OtherModels, &mut left)
         .unwrap();
     left.write(&mut headers, false);
     assert_eq!(headers["ratelimit-policy"], "\"client-bytes\";q=100;w=100;qu=\"content-bytes\"");
@@ -302,9 +302,7 @@ fn a_limit_of_its_own_takes_the_place_of_everybodys() {
     let (own, _) = limiter(1, 3, 100);
     let charge = |own| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
-        limits
-            .charge_in_batch(ClientKey::Key([1; 8]), own, None, Cost::ONE, key, &mut Allowances::default())
-            .is_ok()
+        limits.charge(ClientKey::Key([1; 8]), own, None, Cost::ONE, key, &mut Allowances::default()).is_ok()
     };
     assert_eq!((0..5).filter(|_| charge(Some(&own))).count(), 3);
     assert_eq!((0..5).filter(|_| charge(None)).count(), 1);
@@ -315,16 +313,8 @@ async fn limits_that_stay_the_same_keep_their_counts() {
     let config = GatewayConfig { rate_per_second: 1, burst: 2, ..GatewayConfig::default() };
     let used = |limits: &Limits| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
-        let charge = || {
-            limits.charge_in_batch(
-                ClientKey::Key([1; 8]),
-                None,
-                None,
-                Cost::ONE,
-                key,
-                &mut Allowances::default(),
-            )
-        };
+        let charge =
+            || limits.charge(ClientKey::Key([1; 8]), None, None, Cost::ONE, key, &mut Allowances::default());
         (0..2).filter(|_| charge().is_err()).count()
     };
     let first = Limits::new(&config, None);

@@ -45,7 +45,7 @@ struct RouteCounters {
     denied: AtomicU64,
     failed: AtomicU64,
     last_status: AtomicU16,
-    /// The unsuccessful requests again, since the released results do not tell 429 from 403, or `BUSY` from a failure.
+    /// The unsuccessful requests again, since the results do not tell 429 from 403, or `BUSY` from a failure.
     unsuccessful: ResultCounters,
 }
 

@@ -18,7 +18,11 @@ use crate::services::{Services, Shard};
 struct Empty;
 
 impl InferenceBackend for Empty {
-    fn infer(&self, _: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
+    fn infer<'a>(
+        &'a self,
+        _: &'a InferCall,
+        _: &'a lineside_balancer::Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
         Box::pin(pending())
     }
 }

@@ -145,18 +145,7 @@ fn embedding(input: &str, elements: [&[u8]; 2], parameters: Parameters) -> (Infe
         Tensor::new(input, Datatype::Bytes, vec![2], bytes_tensor(elements).unwrap().into()).unwrap();
     let (inputs, payload) = join_tensors(&[tensor]);
     let (model, task) = (params().model, Some(Task::Embed));
-    (
-        InferParams {
-            model,
-            version: None,
-            inputs,
-            outputs: Vec::new(),
-            parameters,
-            task,
-            classification: Default::default(),
-        },
-        payload,
-    )
+    (InferParams { inputs, parameters, task, ..InferParams::new(model) }, payload)
 }
 
 #[tokio::test]

@@ -200,14 +200,3 @@ async fn a_member_without_the_key_opens_when_it_arrives() {
     late.await.expect("the key is here");
     assert!(ca.is_open() && ca.lists().borrow().is_some());
 }
-
-#[tokio::test]
-async fn the_worker_starts_from_an_authority_as_in_0_4_0() {
-    let home = tempfile::tempdir().unwrap();
-    let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
-    let issued = authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).unwrap();
-    let credentials = Credentials::new(Arc::new(Identity::of(&issued).unwrap()), Clock::system());
-    let ca = CaHandle::start(authority, &credentials, &Config::default()).unwrap();
-    assert!(ca.is_open());
-    assert!(ca.admin("operator".to_owned()).await.is_ok());
-}

@@ -10,13 +10,12 @@ use lineside_balancer::Roster;
 use lineside_distribution::{DESIRED_MODELS_MAX, DesiredState};
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
 use lineside_wire::{
-    ContentHash, DesiredParams, Fault, FaultCode, MemberRow, ModelName, ModelVersion, NodeId, RolloutState,
-    Standing, VersionState, decode_part, method, versions::DesiredPage,
+    ContentHash, DesiredParams, DesiredResult, Fault, FaultCode, MemberRow, ModelName, ModelVersion, NodeId,
+    RolloutState, Standing, VersionState, decode_part, method,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::{Desired, LEASE, Peers, RENEW_INTERVAL, lock};
-use crate::models::push_targets;
 
 /// Timeout for one member's whole state. Commands wait meanwhile.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,7 +104,7 @@ const fn destination(row: &MemberRow) -> Destination {
 }
 
 /// Fetches a member's whole state.
-pub(super) async fn pages(mesh: &Mesh, to: Destination) -> Result<Vec<DesiredPage>, CallFailure> {
+pub(super) async fn pages(mesh: &Mesh, to: Destination) -> Result<Vec<DesiredResult>, CallFailure> {
     let (mut pages, mut models, mut after) = (Vec::new(), 0, None);
     while models < DESIRED_MODELS_MAX {
         let page = page(mesh, to, DesiredParams { model: None, after }).await?;
@@ -119,29 +118,13 @@ pub(super) async fn pages(mesh: &Mesh, to: Destination) -> Result<Vec<DesiredPag
     Ok(pages)
 }
 
-async fn page(mesh: &Mesh, to: Destination, params: DesiredParams) -> Result<DesiredPage, CallFailure> {
+async fn page(mesh: &Mesh, to: Destination, params: DesiredParams) -> Result<DesiredResult, CallFailure> {
     let reply = mesh.call(to, Outbound::new(method::MODELS_DESIRED, params)).await?;
     decode_part(&reply.result).map_err(|fault| CallFailure::Fault { node: to.node, fault, report: None })
 }
 
-async fn page_of(mesh: &Mesh, row: &MemberRow, name: &ModelName) -> Result<DesiredPage, CallFailure> {
+async fn page_of(mesh: &Mesh, row: &MemberRow, name: &ModelName) -> Result<DesiredResult, CallFailure> {
     page(mesh, destination(row), DesiredParams { model: Some(name.clone()), after: None }).await
-}
-
-/// Fetches a model's desired state from the first of the [`push_targets`] that keeps the outcomes of canaries.
-pub async fn ask_desired<'a>(
-    mesh: &Mesh,
-    rows: &'a [MemberRow],
-    name: &ModelName,
-) -> Option<(&'a MemberRow, DesiredPage)> {
-    for row in push_targets(rows) {
-        // After a failure the caller asks the first member itself, and reports its error.
-        let page = timeout(FETCH_TIMEOUT, page_of(mesh, row, name)).await.ok()?.ok()?;
-        if page.outcomes.is_some() {
-            return Some((row, page));
-        }
-    }
-    None
 }
 
 /// Waits until these withdrawn versions respond on no member.
@@ -179,7 +162,7 @@ pub async fn await_withdrawal(
 }
 
 /// Whether the member that sent this page keeps a version from responding.
-fn enforces(page: &DesiredPage, name: &ModelName, version: ModelVersion) -> bool {
+fn enforces(page: &DesiredResult, name: &ModelName, version: ModelVersion) -> bool {
     let mut state = DesiredState::default();
     state.merge_page(page);
     let has_failed =

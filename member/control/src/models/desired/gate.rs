@@ -75,7 +75,7 @@ impl Gate {
             version: id.version,
             reason: None,
         });
-        self.node.set_cluster_models(ClusterModels {
+        self.node.set_cluster_models(&ClusterModels {
             withheld: withheld.collect(),
             withdrawn,
             ..Default::default()

@@ -58,7 +58,7 @@ impl TestStore {
     }
 
     fn requires_keys(&self) -> bool {
-        self.store.source.settings().unwrap().base.config.gateway.keys != Config::default().gateway.keys
+        self.store.source.settings().unwrap().config.gateway.keys != Config::default().gateway.keys
     }
 }
 

@@ -188,12 +188,6 @@ fn is_revoked(row: &MemberRow) -> bool {
     row.state.parse::<Standing>() == Ok(Standing::Revoked)
 }
 
-/// Whether a member's release is too old to support `standby`. A reachable member also reports that itself, when it
-/// checks a push.
-fn predates_standby(member: &MemberState) -> bool {
-    member.runs_up_to([0, 4, 0])
-}
-
 fn needs_both(station: &StationConfig) -> bool {
     station.standby.is_some() && mode(station) == Mode::Heartbeat
 }
@@ -222,17 +216,6 @@ fn check_needs(
         }
     }
     let Some((after, config)) = after else { return Ok(()) };
-    // This includes members outside the pair and those that are away: they would fetch a push that they cannot apply.
-    if after.standby.is_some() && before.is_none_or(|before| !before.members().eq(after.members())) {
-        let states = rows.iter().filter(|row| !is_revoked(row)).filter_map(|row| row.member.as_ref());
-        let mut selected = states.filter(|state| revision.is_none_or(|it| it.selects(&state.labels)));
-        if let Some(state) = selected.find(|state| predates_standby(state)) {
-            return Err(format!(
-                "{} runs an earlier release, which cannot take `standby`: upgrade it first, or revoke it if it is gone",
-                state.name
-            ));
-        }
-    }
     let files = |it: &StationConfig| [it.camera.password_file.clone(), it.camera.ca_file.clone()];
     let mut first: Option<NodeId> = None;
     for member in after.members() {
@@ -292,31 +275,13 @@ mod tests {
 
     fn row(id: u8, name: &str, state: &str, model: &str) -> MemberRow {
         let member = testing::member(name, vec![testing::model(model, ModelState::Ready)]);
-        let software = env!("CARGO_PKG_VERSION").to_owned();
-        let member = MemberState { node: NodeId::from_bytes([id; 16]), gateway: true, software, ..member };
+        let member = MemberState { node: NodeId::from_bytes([id; 16]), gateway: true, ..member };
         MemberRow { state: state.to_owned(), ..testing::row_of(member) }
     }
 
     fn station(member: &str, standby: Option<&str>) -> StationConfig {
         let (member, standby) = (member.to_owned(), standby.map(str::to_owned));
         StationConfig { member, standby, model: "part".to_owned(), ..StationConfig::default() }
-    }
-
-    #[test]
-    fn earlier_release_keeps_a_standby_from_being_set_also_while_it_is_away() {
-        let (pair, config) = (station("press", Some("weld")), Config::default());
-        for (state, software, is_rejected) in
-            [("down", "0.3.0", true), ("down", "0.10.0", false), ("revoked", "0.3.0", false)]
-        {
-            let mut rows = [
-                row(1, "press", "alive", "part"),
-                row(2, "weld", "alive", "part"),
-                row(3, "old", state, "part"),
-            ];
-            rows[2].member.as_mut().unwrap().software = software.to_owned();
-            let why = check_needs(None, Some((&pair, &config)), None, &rows).err();
-            assert_eq!(why.map(|why| why.starts_with("old runs an earlier")), is_rejected.then_some(true));
-        }
     }
 
     #[test]

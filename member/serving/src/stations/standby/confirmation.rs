@@ -163,11 +163,7 @@ impl<'a> PairChange<'a> {
     }
 
     fn obstacle(&self, row: &Row) -> Option<String> {
-        let is_confirmed = match running(row) {
-            Some(running) => running.confirmed && self.is_in(&running),
-            // A member of 0.5.0 reports no revision, but one that responds has accepted the push.
-            None => is_active(row) || row.get("standby").is_some_and(|standby| standby["ready"] == true),
-        };
+        let is_confirmed = running(row).is_some_and(|running| running.confirmed && self.is_in(&running));
         (!is_confirmed).then(|| unconfirmed(row))
     }
 

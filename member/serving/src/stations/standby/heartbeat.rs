@@ -1,4 +1,4 @@
-//! The messages between the members of a pair. A member of an earlier release may omit the fields that have a default.
+//! The messages between the members of a pair.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,18 +20,13 @@ pub(crate) struct Condition {
     pub(super) deselection: Option<String>,
     /// Triggers, OK, NOK, errors and missed triggers.
     pub(super) counts: [u64; 5],
-    #[serde(default)]
     pub(super) counts_since_ms: Option<u64>,
     pub(super) time_ms: u64,
-    #[serde(default)]
     pub(super) revision: Revision,
     /// The number of consecutive parts that ended in an error that another machine might not have.
-    #[serde(default)]
     pub(super) errors_in_a_row: u64,
-    #[serde(default)]
     pub(super) cannot_record: bool,
     /// Why the member cannot write to its data directory.
-    #[serde(default)]
     pub(super) write_error: Option<String>,
     /// Whether a handover has to wait, because the virtual IP would not follow at once.
     #[serde(skip)]
@@ -50,14 +45,11 @@ pub(crate) struct Heartbeat {
     /// The hash that the pair last agreed on; `None` if this member may have missed a change since.
     pub(super) agreed: Option<u32>,
     /// The newest revision that an active member is known to have run.
-    #[serde(default)]
     pub(super) confirmed: Revision,
     /// Why the member handed over automatically, until its cooldown ends.
-    #[serde(default)]
     pub(super) impairment: Option<String>,
     /// How many Modbus servers the member's machine could serve at the virtual IP.
-    #[serde(default)]
-    pub(super) address_rank: Option<usize>,
+    pub(super) address_rank: usize,
     /// Whether the member is known to have missed no change.
     pub(super) is_current: bool,
     pub(super) is_handing_over: bool,

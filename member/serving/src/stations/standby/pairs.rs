@@ -139,7 +139,7 @@ impl Directory {
             pair.takeover.order(order, Instant::now());
             self.step(pair);
         }
-        Some(Heartbeat { address_rank: Some(rank), ..pair.takeover.own.clone() })
+        Some(Heartbeat { address_rank: rank, ..pair.takeover.own.clone() })
     }
 
     /// Polls the peer of each pair, with at most one poll in flight per pair. Never returns.

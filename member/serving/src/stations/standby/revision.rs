@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The key of a station's settings. No model has this name.
 pub(super) const SETTINGS: &str = "(settings)";
 
-/// The stamps of a station's settings and of each of its models. Empty for a member of 0.5.0.
+/// The stamps of a station's settings and of each of its models.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Revision(pub(super) BTreeMap<String, Stamp>);
 

@@ -230,9 +230,7 @@ impl Takeover {
                 && is_only_one
                 && self.changed + SOLO_CONFIRM_DELAY <= self.stepped;
         };
-        // A member of 0.5.0 reports only hashes, not revisions.
-        let has_heard =
-            peer.confirmed.includes(&own.revision) || peer.confirmed.0.is_empty() && peer.agreed == own.hash;
+        let has_heard = peer.confirmed.includes(&own.revision);
         let stands_by = !peer.is_active && !peer.condition.is_inspecting;
         peer.condition.revision.includes(&own.revision) || *is_active && stands_by && has_heard
     }

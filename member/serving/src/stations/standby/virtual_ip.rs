@@ -81,9 +81,7 @@ impl Directory {
             let polls = Vec::from_iter(
                 sides.iter().map(|(member, station)| self.heartbeat_of(member, station, None)),
             );
-            // A member of 0.5.0 has no rank.
-            let rank = |beat: Heartbeat| beat.address_rank.unwrap_or(usize::from(beat.is_active));
-            let best = join_all(polls).await.into_iter().flatten().map(rank).max();
+            let best = join_all(polls).await.into_iter().flatten().map(|beat| beat.address_rank).max();
             self.best_other_rank.store(best.unwrap_or(0), Ordering::Relaxed);
             sleep(POLL_INTERVAL).await;
         }

@@ -75,8 +75,7 @@ impl Vocabulary<'_> {
         // No entry says that a token strips whitespace: llama.cpp goes by the model's name.
         let name = self.metadata.text("general.name")?.unwrap_or_default().to_lowercase();
         let strips = name.contains("phi-3") || name.contains("phi3");
-        // In Llama files, `<unk>` stays plain text, as in earlier releases: their nodes continue a generation only with
-        // an identical tokenizer.
+        // In Llama files, `<unk>` stays plain text: nodes continue a generation only with an identical tokenizer.
         let parses_unknown = self.metadata.word("general.architecture")? != Some("llama");
         let added = self.tokens.iter().enumerate().filter_map(|(id, token)| {
             let kind = self.kinds.get(id).copied().unwrap_or_default();

@@ -50,7 +50,7 @@ pub(super) fn run(troubled: &Troubled, calls: &[Call], gateway: Gateway) -> Vec<
                 let deadline = began + duration(*within);
                 let served = async {
                     match pool {
-                        Some(pool) => pool.infer(call(&plant, index, deadline)).await.is_ok(),
+                        Some(pool) => pool.infer(&call(&plant, index, deadline), None, None).await.is_ok(),
                         None => least_connections(&plant, &paths, index, deadline).await,
                     }
                 };

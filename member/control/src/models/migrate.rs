@@ -1,4 +1,4 @@
-//! Finds the models that an earlier release has left in the data directory and the repository.
+//! Takes over the models that an earlier release has left in the data directory and the repository.
 
 use std::{fs, sync::Arc};
 
@@ -23,4 +23,12 @@ pub fn legacy_models(config: &Config) -> Arc<LegacyModels> {
             .extend(Some(config.models_dir()).filter(|it| config.node.models.is_some() || it.is_dir()));
     }
     Arc::new(LegacyModels::open(state.join(FILE), &repositories))
+}
+
+/// Whether the data directory is from before model distribution. An upgrade must not start copying gigabytes to a machine
+/// that has worked without them.
+pub(super) fn predates_distribution(config: &Config) -> bool {
+    let is_there = |path: &std::path::Path| lineside_disk::is_there(path).unwrap_or(true);
+    !is_there(&config.data_dir().join(COPIES_DIRECTORY))
+        && is_there(&state_directory(config).join(EPOCH_FILE))
 }

@@ -22,7 +22,7 @@ use lineside_node_repository::{
 use lineside_node_tasks::schema;
 use lineside_wire::{ModelManifest, PIECE_BYTES, TaskInfo};
 
-use super::declared_tasks;
+use crate::opening::declared_tasks;
 
 /// The largest file that is read: 250,000 hashes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
