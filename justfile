@@ -154,8 +154,8 @@ camera images="1000": build
 
 # Jobs that survive their machine: members with a NATS cluster, whose machines and servers are killed. Arguments go to pytest.
 [group("suites: jobs")]
-engine *args="": build
-    tests/engine/run {{args}}
+replication *args="": build
+    tests/replication/run {{args}}
 
 # The fairness of the job runner behind a full-size queue.
 [group("suites: jobs")]

@@ -11,9 +11,9 @@ const FRAMES: &str = include_str!("../../common/wire/tests/samples/frames.md");
 
 /// The source files that define the limits of joining.
 const SOURCES: [&str; 5] = [
-    include_str!("../../common/mesh/src/enrol.rs"),
-    include_str!("../../common/mesh/src/enrol/server.rs"),
-    include_str!("../../common/mesh/src/enrol/attempts.rs"),
+    include_str!("../../mesh/src/enrol.rs"),
+    include_str!("../../mesh/src/enrol/server.rs"),
+    include_str!("../../mesh/src/enrol/attempts.rs"),
     include_str!("../src/authority/kinds.rs"),
     include_str!("../src/authority/registry.rs"),
 ];

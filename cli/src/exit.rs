@@ -157,8 +157,8 @@ impl From<MemberError> for Failure {
     }
 }
 
-impl From<lineside_teach_engine::Error> for Failure {
-    fn from(error: lineside_teach_engine::Error) -> Self {
+impl From<lineside_teach_driver::Error> for Failure {
+    fn from(error: lineside_teach_driver::Error) -> Self {
         Self::new(
             if error.is_usage { Exit::Usage } else { Exit::Failure },
             error.what,

@@ -17,8 +17,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_util::backoff;
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, backoff};
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::Instant;
 

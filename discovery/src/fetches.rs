@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lineside_util::backoff;
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, backoff};
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::Instant;
 

@@ -20,8 +20,7 @@ use std::{
 };
 
 use lineside_disk::{self as disk, SECRET_MODE};
-use lineside_util::text::printable;
-use lineside_wire::{MemberState, NodeId, Role, Standing};
+use lineside_wire::{MemberState, NodeId, Role, Standing, display::printable};
 use tokio::time::Instant;
 
 use crate::{

@@ -45,7 +45,7 @@ pub use lineside_gateway_core::{
     upstream, worker_pool,
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
-pub use lineside_gateway_records as records;
+pub use lineside_gateway_rpc::records;
 pub use lineside_gateway_rpc::{
     commissioning, dependents::Dependents, quic::GatewayRpc, services::Services, stations,
 };

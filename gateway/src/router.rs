@@ -39,18 +39,19 @@ use lineside_gateway_core::{
 use lineside_gateway_grpc as grpc;
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::run::JobRun;
-use lineside_gateway_records as records;
-use lineside_gateway_rpc::{commissioning, dependents, manage, methods, services::Shard, socket, stations};
+use lineside_gateway_rpc::{
+    commissioning, dependents, manage, methods, records, services::Shard, socket, stations,
+};
 use lineside_wire::{FaultCode, wall_clock};
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::web_ui;
 use crate::{
     conn_guard::{ConnGuard, framing},
     openapi,
     origin::{self, cors},
+    web_ui,
 };
 
 /// A request in progress. It is dropped unfinished if its client disconnects.

@@ -10,9 +10,9 @@
 //! the replica store takes the job over. The first *end record*, which holds a job's outcome, wins.
 
 mod address;
-mod copies;
 #[cfg_attr(not(feature = "replication"), path = "replication/disabled.rs")]
 mod nats;
+mod replicas;
 mod replicator;
 mod rules;
 #[cfg(test)]
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 pub use address::{NatsConfig, Password, ReplicationSecret, check_servers};
-pub(crate) use copies::{Copies, End};
+pub(crate) use replicas::{End, Replicas};
 pub use replicator::{Elsewhere, Replicator};
 
 const NO_REPLICATION: &str =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_util::backoff;
+use lineside_wire::backoff;
 
 use crate::{Answer, Ended, UnixMs};
 

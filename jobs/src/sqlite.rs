@@ -9,9 +9,9 @@
 //! second thread reads, so that a long listing delays no job, and only a new result waits for a [`flush`]. A body's
 //! file is written before the row that references it. An unreferenced file is deleted at once, or at the next start.
 
-mod copied;
 mod flush;
 mod payload;
+mod replication;
 mod rows;
 mod table;
 mod worker;
@@ -31,13 +31,13 @@ use tokio::sync::broadcast;
 use crate::{
     ATTEMPTS_MAX, Answer, BatchTimes, Claim, Delivered, Document, Ended, Job, JobId, JobStore, Kind, Later,
     NewDocument, NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
-    replication::Copies,
+    replication::Replicas,
 };
 use flush::Unflushed;
 use payload::{Body, FileGuard, Payloads};
 use table::Table;
 pub use table::changes_since;
-pub(crate) use table::{Copied, CopyState, Payload};
+pub(crate) use table::{Payload, ReplicationColumns, SyncState};
 use worker::{Durability, Worker};
 
 /// How many changes a subscriber may lag behind before it misses some.
@@ -101,12 +101,12 @@ pub struct SqliteStore {
     /// Counts the jobs of batches, for their numbers.
     batch_jobs: AtomicU64,
     /// The replica store, if replication is enabled.
-    copies: Arc<OnceLock<Arc<Copies>>>,
+    copies: Arc<OnceLock<Arc<Replicas>>>,
     /// The time of the last activity before this process.
     seen_at: UnixMs,
     opened_at: UnixMs,
     file_created_at: UnixMs,
-    was_copied: bool,
+    was_replicated: bool,
     results_for: Duration,
     uses_disk_reserve: Arc<AtomicBool>,
 }
@@ -123,7 +123,7 @@ impl SqliteStore {
         let file = directory.join("jobs.db");
         let mut table = Table::open(&file, member, limits, now, changes.clone())?;
         let (seen_at, file_created_at) = (table.seen_at().unwrap_or(now), table.file_created_at()?);
-        let was_copied = table.is_copied()?;
+        let was_replicated = table.is_replicated()?;
         table.recover(now)?;
         payloads.retain(&table.files()?);
         let reader = Worker::start_reader(table.reader(&file)?)?;
@@ -140,7 +140,7 @@ impl SqliteStore {
             seen_at,
             opened_at: now,
             file_created_at,
-            was_copied,
+            was_replicated,
             results_for: limits.results_for,
         })
     }
@@ -177,16 +177,16 @@ impl SqliteStore {
         &self,
         id: JobId,
         job: NewJob,
-        copied: Option<Copied>,
+        replication: Option<ReplicationColumns>,
         now: UnixMs,
     ) -> Result<Job, StoreError> {
         let body = self.store(format!("{:016x}.request", id.number), job.request.body.clone()).await?;
         let copies = Arc::clone(&self.copies);
         let submit = move |table: &mut Table| {
             // Replication may have started during this submission, and the backfill runs only once.
-            let is_late = copied.is_none() && job.part_of.is_none() && copies.get().is_some();
-            let copied = copied.or(is_late.then_some(Copied::LATER));
-            table.submit(id, &job, copied.as_ref(), body, now)
+            let is_late = replication.is_none() && job.part_of.is_none() && copies.get().is_some();
+            let replication = replication.or(is_late.then_some(ReplicationColumns::LATER));
+            table.submit(id, &job, replication.as_ref(), body, now)
         };
         self.table.call(Durability::PowerLoss, submit).await
     }
@@ -213,7 +213,7 @@ impl JobStore for SqliteStore {
             let number = self.number(job.part_of.as_ref().map(|(batch, _)| *batch));
             let id = JobId { member: self.member, number };
             match self.copies.get() {
-                Some(copies) => self.submit_copied(copies, id, job, now).await,
+                Some(copies) => self.submit_replicated(copies, id, job, now).await,
                 None => self.insert(id, job, None, now).await,
             }
         })

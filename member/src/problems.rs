@@ -72,7 +72,7 @@ impl Problems {
 
     /// Returns a current or imminent problem with job replication.
     fn jobs(&self) -> Option<String> {
-        let problem = self.gateway.as_ref()?.jobs()?.engine()?.problem?;
+        let problem = self.gateway.as_ref()?.jobs()?.replication()?.problem?;
         Some(format!("job replication: {problem}"))
     }
 }

@@ -41,8 +41,7 @@ use lineside_node_runtime::{
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
 use lineside_node_tasks::{golden, schema};
-use lineside_util::time::micros;
-use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
+use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo, duration::micros};
 use tracing::debug;
 
 use self::{elasticity::may_gain, ready::WarmSessions};

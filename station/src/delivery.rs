@@ -1,8 +1,9 @@
 //! Notices a verdict that its PLC no longer waits for. Such a verdict may belong to the next part's image. Pure.
 
-use lineside_station_machine::{ErrorCode, Outcome, PlcSignals};
-
-use crate::{Failure, Inspection, StationConfig};
+use crate::{
+    Failure, Inspection, StationConfig,
+    machine::{ErrorCode, Outcome, PlcSignals},
+};
 
 /// Triggers in a row that end early, after which a PLC that used to hold them counts as one that sends pulses.
 const EARLY_ENDS_MAX: u8 = 3;

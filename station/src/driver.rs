@@ -12,10 +12,6 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
-use lineside_station_machine::{
-    ErrorCode, Finding, Finished, Input, Machine, Mode, Outcome, Output, Part, PlcSignals, State,
-    StationSignals, Timing,
-};
 use lineside_wire::{
     PART_BYTES_MAX, RequestClient,
     summary::{PredictionJson, Summary, VerdictWords},
@@ -27,6 +23,10 @@ use crate::{
     Recipe, StationConfig, TriggerConfig,
     cadence::Cadence,
     delivery::{CALLER_GAVE_UP, PLC_GAVE_UP, TriggerHabit, withdrawn},
+    machine::{
+        ErrorCode, Finding, Finished, Input, Machine, Mode, Outcome, Output, Part, PlcSignals, State,
+        StationSignals, Timing,
+    },
     pair::Side,
     status::{Progress, pairing_doubt},
 };

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
-use lineside_station_machine::{ErrorCode, Outcome};
 use lineside_wire::{RequestClient, summary::PredictionJson};
 
-use crate::{Recipe, StationConfig};
+use crate::{
+    Recipe, StationConfig,
+    machine::{ErrorCode, Outcome},
+};
 
 /// A future that a trait object returns.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;

@@ -15,6 +15,7 @@ mod delivery;
 mod driver;
 mod headroom;
 mod inspection;
+pub mod machine;
 mod pair;
 mod plc;
 mod registers;
@@ -22,8 +23,8 @@ mod station;
 mod status;
 mod trace;
 
+pub use crate::machine::{Counts, ErrorCode, Outcome};
 pub use lineside_station_camera::{Camera, CameraConfig, CameraError, CameraMode, Frame, TestFailure};
-pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
 pub use lineside_wire::PART_BYTES_MAX;
 
 pub use config::{

@@ -8,9 +8,11 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError};
-use lineside_station_machine::{Condition, Fitness};
 
-use crate::{PlcStatus, StationConfig};
+use crate::{
+    PlcStatus, StationConfig,
+    machine::{Condition, Fitness},
+};
 
 /// How often the camera's health is read. It adds to the time of a takeover.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);

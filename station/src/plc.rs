@@ -15,9 +15,12 @@ use tokio::{
     time::Instant,
 };
 
-use lineside_station_machine::{Input, PlcSignals, StationSignals};
-
-use crate::{StationConfig, driver::Request, status::PlcStatus};
+use crate::{
+    StationConfig,
+    driver::Request,
+    machine::{Input, PlcSignals, StationSignals},
+    status::PlcStatus,
+};
 
 pub(crate) use client::poll_plc;
 pub use ethernet_ip::fuzz_responses as fuzz_ethernet_ip;

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
-use lineside_station_machine::{ErrorCode, Outcome, PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals};
-
-use crate::config::{ByteOrder, PartIdConfig};
+use crate::{
+    config::{ByteOrder, PartIdConfig},
+    machine::{ErrorCode, Outcome, PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals},
+};
 
 /// Offsets. The PLC has the first five and the identifier, the station those from the offer on.
 pub(crate) const RECIPE: u16 = 3;
@@ -180,8 +181,9 @@ pub(crate) fn score(signals: &StationSignals) -> u16 {
 mod tests {
     use std::time::Duration;
 
-    use lineside_station_machine::Counts;
     use proptest::{collection::vec, prelude::*};
+
+    use crate::machine::Counts;
 
     use super::*;
 
@@ -210,7 +212,7 @@ mod tests {
     #[test]
     fn standby_words_follow_the_reference() {
         let map = RegisterMap { has_standby: true, ..RegisterMap::default() };
-        let (offer, result) = (lineside_station_machine::Offer::HandOver, Some(Outcome::Nok));
+        let (offer, result) = (crate::machine::Offer::HandOver, Some(Outcome::Nok));
         let signals = StationSignals { offer, hash: 0x1234_5678, result, part: 7, ..Default::default() };
         let Write { offset, values } = map.encode(&signals);
         assert_eq!((offset, &values[..9]), (5, &[2, 0x1234, 0x5678, 2, 0, 0, 0, 2, 7][..]));

@@ -12,13 +12,13 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError, Frame, Health, TestFailure};
-use lineside_station_machine::State;
 use lineside_wire::{PART_BYTES_MAX, RequestClient, doubt::Doubts, image_check::ImageReport};
 use tracing::Instrument;
 
 use crate::{
     Inspection, Inspector, Observer, PairInput, PairStatus, PlcStatus, StationConfig, Status, TriggerConfig,
     driver::{Driver, Request, TriggerError},
+    machine::State,
     pair::Side,
     plc::{self, Link, PeerBlock},
     status::Progress,

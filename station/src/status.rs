@@ -9,11 +9,11 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use lineside_station_camera::{CameraError, Health, Loss};
-use lineside_station_machine::{Counts, ErrorCode, State};
 
 use crate::{
     Block, Inspection, PlcClientConfig, Protocol, S7Connection, StationConfig, Trace, TriggerConfig,
     headroom::PartTimes,
+    machine::{Counts, ErrorCode, State},
 };
 
 /// How long a missed trigger stays among the problems.

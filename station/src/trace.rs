@@ -2,11 +2,13 @@
 
 use std::collections::VecDeque;
 
-use lineside_station_machine::{ErrorCode, Outcome, PlcSignals, StationSignals};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::registers;
+use crate::{
+    machine::{ErrorCode, Outcome, PlcSignals, StationSignals},
+    registers,
+};
 
 /// Changes that are kept: those of four parts.
 const CHANGES_MAX: usize = 24;

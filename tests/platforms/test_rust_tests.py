@@ -12,7 +12,7 @@ from wine import built
         ("client", "lib", "lineside_client", []),
         ("client", "test", "integration", []),
         ("common/disk", "lib", "lineside_disk", ["system::"]),
-        ("common/mesh", "lib", "lineside_mesh", ["system::", "port_probe::"]),
+        ("mesh", "lib", "lineside_mesh", ["system::", "port_probe::"]),
     ],
 )
 def test_rust_tests_pass(wine, package, kind, name, filters):

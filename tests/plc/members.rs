@@ -15,8 +15,8 @@ mod registers;
 use std::time::{Duration, Instant};
 
 use lineside_station as config;
-use lineside_station_machine::{
-    Condition, ErrorCode, Finding, Fitness, Input, Machine, Mode, Output, StationSignals, Timing,
+use lineside_station::machine::{
+    self, Condition, ErrorCode, Finding, Fitness, Input, Machine, Mode, Output, StationSignals, Timing,
 };
 use lineside_wire::Verdict;
 use serde_json::{Value, json};

@@ -13,7 +13,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use lineside_backup::{Attempts, BackupError, Destination, Gap, Status, StatusFile, Summary};
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 use serde_json::{Value, json};
 
 use self::access::{failure, with_watchdog};

@@ -4,8 +4,7 @@ mod stations;
 
 use clap::Args;
 use lineside_gateway::status;
-use lineside_util::spelling;
-use lineside_wire::{Executed, FaultCode};
+use lineside_wire::{Executed, FaultCode, spelling};
 use serde::Serialize;
 use serde_json::json;
 

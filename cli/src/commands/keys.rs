@@ -11,22 +11,14 @@ use lineside_certs::{
 };
 use lineside_client::Client;
 use lineside_gateway::KeysMode;
-use lineside_util::spelling;
-use lineside_wire::{API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, matches_pattern};
+use lineside_wire::{
+    API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, matches_pattern, spelling,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{
-    certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority},
-    connect::{ask_from_here, identity_here, members, members_from_here},
-    gateway_url,
-};
-use crate::{
-    config::read_time,
-    exit::{Exit, Failure, Outcome},
-    member::GatewayUrl,
-    output::{self, Format, FormatArgs, Table, WithFormat, until, utc},
-};
+use super::{certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority}, connect::{ask_from_here, identity_here, members}, gateway_url};
+use crate::{config::read_time, exit::{Exit, Failure, Outcome}, member::GatewayUrl, output::{self, Format, FormatArgs, Table, WithFormat, until, utc}};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

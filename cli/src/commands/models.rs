@@ -22,9 +22,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lineside_client::{Client, Roster, Standing};
-use lineside_util::spelling;
 use lineside_wire::{
-    ModelName, ModelParams, method,
+    ModelName, ModelParams, method, spelling,
     timing::{GATEWAY_PREDICTIONS, PredictedTime, PredictionsResult},
 };
 

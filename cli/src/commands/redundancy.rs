@@ -10,8 +10,7 @@ use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_diagnosis::redundancy::{Holdings, Loss, LossKind, MachineLosses, losses};
-use lineside_util::text::printable;
-use lineside_wire::{Empty, MemberRow, ModelState, NodeId, wall_clock};
+use lineside_wire::{Empty, MemberRow, ModelState, NodeId, display::printable, wall_clock};
 use tokio::time::timeout;
 
 use super::connect::{connect, identity_here, running_here, runtime};

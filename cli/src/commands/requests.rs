@@ -6,8 +6,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_client::{Client, Standing};
 use lineside_gateway::time::unix_ms;
-use lineside_util::text::printable;
-use lineside_wire::{Empty, MemberRow, gateway_method::REQUESTS_LIST, wall_clock};
+use lineside_wire::{Empty, MemberRow, display::printable, gateway_method::REQUESTS_LIST, wall_clock};
 use serde::{Deserialize, Serialize};
 
 use super::connect::{ConnectArgs, label, members};

@@ -12,8 +12,7 @@ use lineside_client::{AskError, Client, Standing};
 use lineside_gateway::stations::{ActiveMember, Part, StationList, SwitchParams, TriggerParams};
 use lineside_member::PairChange;
 use lineside_mesh::Destination;
-use lineside_util::text::one_line;
-use lineside_wire::{Empty, MemberRow};
+use lineside_wire::{Empty, MemberRow, display::one_line};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 

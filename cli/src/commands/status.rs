@@ -16,8 +16,9 @@ use lineside_diagnosis::{
     redundancy::{MachineLosses, losses},
     subject,
 };
-use lineside_util::text::printable;
-use lineside_wire::{ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, wall_clock};
+use lineside_wire::{
+    ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, display::printable, wall_clock,
+};
 use serde::Serialize;
 
 use self::station_count::StationCount;

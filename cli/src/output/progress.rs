@@ -87,7 +87,7 @@ impl Progress {
     }
 }
 
-impl lineside_teach_engine::ProgressSink for Progress {
+impl lineside_teach_driver::ProgressSink for Progress {
     fn count(&mut self, step: &str, done: usize, total: usize) {
         Self::count(self, step, done, total);
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, presets::NOTHING};
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 
 /// A header and rows. Never wrapped, so that `grep` and `awk` see one row per line.
 pub(crate) struct Table(comfy_table::Table);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_util::text::excerpt;
+use lineside_wire::display::excerpt;
 
 use super::{
     package::PackageFile,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use lineside_util::varint;
+use lineside_wire::varint;
 
 /// A field of a protobuf message, by where it lies.
 pub struct Field {

@@ -28,18 +28,18 @@ pub struct JobsAnswer {
 
 /// The params of `jobs.engine.connect`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EngineConnectParams {
+pub struct ReplicationConnectParams {
     /// The server's position among the members listed in the settings, from 1. The callee rejects the call if it runs a
     /// different server, since the two members' settings may briefly differ.
     pub server: u8,
     /// The port to connect to.
-    pub port: EnginePort,
+    pub port: ReplicationPort,
 }
 
 /// A port of a job replication server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum EnginePort {
+pub enum ReplicationPort {
     /// The port for gateways that replicate their jobs.
     Clients,
     /// The port for the other servers.

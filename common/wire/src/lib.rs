@@ -14,13 +14,16 @@
 mod activity;
 mod address;
 mod aliases;
+pub mod backoff;
 mod calls;
 pub mod chunks;
 mod clock;
 mod copies;
 mod decoders;
 mod desired;
+pub mod display;
 pub mod doubt;
+pub mod duration;
 mod execution;
 mod fault;
 mod frame;
@@ -46,6 +49,7 @@ mod sampling;
 mod schema;
 mod service;
 mod settings;
+pub mod spelling;
 mod split;
 mod standing;
 mod strict;
@@ -62,6 +66,7 @@ pub mod timing;
 mod trigger_kind;
 mod trust;
 mod usage;
+pub mod varint;
 mod verdict;
 pub mod versions;
 
@@ -80,7 +85,7 @@ pub use execution::ExecutionInfo;
 pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, RequestId, Role};
-pub use jobs::{EngineConnectParams, EnginePort, JobsAnswer, JobsRequest};
+pub use jobs::{JobsAnswer, JobsRequest, ReplicationConnectParams, ReplicationPort};
 pub use key_limit::{InvalidRate, KeyLimit, KeyRevision, Rate};
 pub use keys::{
     API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX,

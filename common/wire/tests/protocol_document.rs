@@ -20,7 +20,7 @@ const DOCUMENT: &str = include_str!("../../../docs/PROTOCOL.md");
 const FRAMES: &str = include_str!("samples/frames.md");
 const METHODS: &str = include_str!("../src/method.rs");
 const ROLES: &str = include_str!("../../../certs/src/roles.rs");
-const CLOSE_CODES: &str = include_str!("../../mesh/src/error.rs");
+const CLOSE_CODES: &str = include_str!("../../../mesh/src/error.rs");
 
 /// A `hex` block of [`FRAMES`], and the `json` block of the same name there or in the document.
 struct Example {

@@ -8,8 +8,7 @@ use std::{any::TypeId, marker::PhantomData};
 
 use bytes::{Buf as _, Bytes};
 use lineside_gateway_core::errors::invalid;
-use lineside_util::varint;
-use lineside_wire::{Fault, FaultCode, Limits, RANK_MAX, TENSORS_MAX};
+use lineside_wire::{Fault, FaultCode, Limits, RANK_MAX, TENSORS_MAX, varint};
 use prost::Message;
 use tonic::{
     Status,

@@ -16,15 +16,15 @@ use crate::state::Jobs;
 impl Jobs {
     /// Returns the current metrics.
     pub fn metrics(&self) -> Registry {
-        registry(self.brokers(), self.engine())
+        registry(self.brokers(), self.replication())
     }
 }
 
-fn registry(brokers: Vec<BrokerStatus>, engine: Option<ReplicationStatus>) -> Registry {
+fn registry(brokers: Vec<BrokerStatus>, replication: Option<ReplicationStatus>) -> Registry {
     let mut registry = Registry::default();
-    if let Some(engine) = engine {
+    if let Some(replication) = replication {
         let help = "1 while jobs are being replicated";
-        registry.register("lineside_jobs_copied", help, ConstGauge::new(i64::from(engine.is_up)));
+        registry.register("lineside_jobs_copied", help, ConstGauge::new(i64::from(replication.is_up)));
     }
     if !brokers.is_empty() {
         registry.register_collector(Box::new(Snapshot(brokers)));
@@ -84,9 +84,10 @@ mod tests {
             answered: 2,
             unwanted: 0,
         };
-        let engine = ReplicationStatus { is_up: true, ..ReplicationStatus::default() };
+        let replication = ReplicationStatus { is_up: true, ..ReplicationStatus::default() };
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry(vec![camera], Some(engine))).unwrap();
+        prometheus_client::encoding::text::encode(&mut text, &registry(vec![camera], Some(replication)))
+            .unwrap();
         for line in [
             "lineside_jobs_copied 1",
             "lineside_broker_up{broker=\"camera-4\"} 1",

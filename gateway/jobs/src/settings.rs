@@ -75,7 +75,7 @@ impl JobsConfig {
     /// forwarded.
     pub(super) fn replication_servers(&self) -> Option<NatsConfig> {
         if !self.engine.is_empty() {
-            return self.copied_through(&[]);
+            return self.forwarded_servers(&[]);
         }
         (!self.nats.is_empty()).then(|| NatsConfig {
             servers: self.nats.clone(),
@@ -87,9 +87,9 @@ impl JobsConfig {
         })
     }
 
-    /// Returns the servers of `engine` for [`Jobs::copy_to`](crate::state::Jobs::copy_to), each reached through the
+    /// Returns the servers of `engine` for [`Jobs::replicate_to`](crate::state::Jobs::replicate_to), each reached through the
     /// corresponding loopback port in `ports`. Returns `None` if `engine` is empty.
-    pub fn copied_through(&self, ports: &[u16]) -> Option<NatsConfig> {
+    pub fn forwarded_servers(&self, ports: &[u16]) -> Option<NatsConfig> {
         (!self.engine.is_empty()).then(|| NatsConfig {
             servers: ports.iter().copied().map(NatsConfig::forwarded).collect(),
             members: self.engine.clone(),

@@ -77,7 +77,7 @@ impl Jobs {
         if let Some(nats) = config.replication_servers() {
             // Member-run servers that never received a job may never have worked, so jobs are not rejected while they
             // are unavailable.
-            let have_worked = nats.members.is_empty() || store.was_copied();
+            let have_worked = nats.members.is_empty() || store.was_replicated();
             let new_replicator = Replicator::new(Arc::clone(&store), cluster, nats);
             if have_worked {
                 new_replicator.begin();
@@ -116,14 +116,14 @@ impl Jobs {
         if !self.replicator.initialized()
             && let Some(servers) = config.replication_servers()
         {
-            self.copy_to(servers);
+            self.replicate_to(servers);
         }
         self.config.store(Arc::new(config));
     }
 
     /// Replicates jobs to these servers, including the jobs that are already queued. If replication was off, it begins
     /// when they first respond.
-    pub fn copy_to(&self, servers: NatsConfig) {
+    pub fn replicate_to(&self, servers: NatsConfig) {
         if let Some(replicator) = self.replicator.get() {
             return replicator.change(servers);
         }
@@ -142,7 +142,7 @@ impl Jobs {
     }
 
     /// Returns the replication status, if replication is configured.
-    pub fn engine(&self) -> Option<ReplicationStatus> {
+    pub fn replication(&self) -> Option<ReplicationStatus> {
         // A replicator that is no longer configured remains until the next start.
         self.replicator.get().filter(|_| self.config.load().is_replicated()).map(Replicator::status)
     }
@@ -150,7 +150,7 @@ impl Jobs {
     /// Returns whether this gateway has jobs or results that no other machine has. A failing store is assumed to have
     /// some.
     pub async fn has_unreplicated(&self) -> bool {
-        if self.engine().is_some_and(|engine| engine.is_up && engine.copies > 1) {
+        if self.replication().is_some_and(|replication| replication.is_up && replication.copies > 1) {
             return false;
         }
         !self.store.list(Page { count: 1, ..Page::default() }).await.is_ok_and(|jobs| jobs.is_empty())

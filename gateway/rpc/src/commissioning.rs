@@ -9,12 +9,11 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::admission::auth::{Caller, Permission};
-use lineside_gateway_records::Record;
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::services::Shard;
+use crate::{records::Record, services::Shard};
 pub use routes::answer;
 
 type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;

@@ -14,6 +14,7 @@ pub mod jsonrpc;
 pub mod manage;
 pub mod methods;
 pub mod quic;
+pub mod records;
 pub mod services;
 pub mod socket;
 pub mod stations;

@@ -107,7 +107,7 @@ pub enum Work {
     SwitchStation(SwitchParams),
     Manage(Box<ManageCall>),
     Commissioning(Box<commissioning::Call>),
-    Records(Box<lineside_gateway_records::Call>),
+    Records(Box<crate::records::Call>),
 }
 
 /// A method's result, which has the same structure on every transport.

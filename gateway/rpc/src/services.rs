@@ -11,10 +11,14 @@ use lineside_gateway_core::{
     gateway::{Gateway, shared::Shared},
 };
 use lineside_gateway_jobs::{JobService, Jobs};
-use lineside_gateway_records::{RecordBackend, RecordService};
 use tokio_util::sync::CancellationToken;
 
-use crate::{commissioning::Commissioning, feed::Feed, stations::StationBackend};
+use crate::{
+    commissioning::Commissioning,
+    feed::Feed,
+    records::{RecordBackend, RecordService},
+    stations::StationBackend,
+};
 
 /// The state that all shards of a gateway share.
 pub struct Services {

@@ -9,7 +9,7 @@ use lineside_gateway::{
     management::{Management, Reading, RollbackCheck},
     records::SearchResult,
 };
-use lineside_gateway_records::{RecordBackend, Request};
+use lineside_gateway_rpc::records::{RecordBackend, Request};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock};
 use prometheus_client::registry::Registry;
 use serde_json::json;

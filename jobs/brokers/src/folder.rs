@@ -32,7 +32,7 @@ use std::{
 };
 
 use lineside_disk::FileWorker;
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 use tokio::{
     sync::{
         Notify,

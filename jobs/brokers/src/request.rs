@@ -12,8 +12,7 @@
 use bytes::Bytes;
 use lineside_disk::text::{self, NotText};
 use lineside_jobs::Request;
-use lineside_util::text::one_line;
-use lineside_wire::{PART_BYTES_MAX, PART_HEADER};
+use lineside_wire::{PART_BYTES_MAX, PART_HEADER, display::one_line};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json, value::RawValue};
 

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use self::timeouts::Timeouts;
 use super::{
-    NatsConfig, Record, ReplicaStore, ReplicationError, ReplicationStatus, Reply, copies::PIECE_BYTES,
+    NatsConfig, Record, ReplicaStore, ReplicationError, ReplicationStatus, Reply, replicas::PIECE_BYTES,
 };
 
 /// How long an operation is retried: an election takes up to five seconds. Once an outage has lasted this long,

@@ -22,14 +22,14 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    Copies, NatsConfig, ReplicaStore, ReplicationError, ReplicationStatus,
-    copies::{End, Entry, Open},
+    NatsConfig, ReplicaStore, Replicas, ReplicationError, ReplicationStatus,
     nats::Nats,
+    replicas::{End, Entry, Open},
     rules::{self, Next, RemoteState},
 };
 use crate::{
     Answer, Job, JobId, JobStore as _, SqliteStore, Status, StoreError, UnixMs, now,
-    sqlite::{CopyState, Payload},
+    sqlite::{Payload, SyncState},
 };
 
 /// The maximum number of jobs per replication state that one step processes.
@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Synchronises a store's jobs with their replicas, and takes over the jobs of failed members.
 pub struct Replicator {
     store: Arc<SqliteStore>,
-    copies: Arc<Copies>,
+    copies: Arc<Replicas>,
     nats: Option<Arc<Nats>>,
     takeover_after: Duration,
     /// The retention of the end record of a job that is cancelled while its member is down.
@@ -66,7 +66,7 @@ pub enum Elsewhere {
     /// On the member that has taken the job over.
     At(NodeId),
     /// In the replica store, with this state and response.
-    Copied(Box<Job>, Option<Answer>),
+    Replica(Box<Job>, Option<Answer>),
 }
 
 impl From<ReplicationError> for StoreError {
@@ -82,18 +82,18 @@ impl Replicator {
     pub fn new(store: Arc<SqliteStore>, cluster: ClusterId, config: NatsConfig) -> Self {
         let (takeover_after, is_required) = (config.takeover_after, config.is_required);
         let nats = Arc::new(Nats::new(cluster, config));
-        let engine = Arc::clone(&nats);
-        let replicator = Self::with(store, engine, is_required, takeover_after);
+        let replica_store = Arc::clone(&nats);
+        let replicator = Self::with(store, replica_store, is_required, takeover_after);
         Self { nats: Some(nats), ..replicator }
     }
 
     pub(super) fn with(
         store: Arc<SqliteStore>,
-        engine: Arc<dyn ReplicaStore>,
+        replica_store: Arc<dyn ReplicaStore>,
         is_required: bool,
         takeover_after: Duration,
     ) -> Self {
-        let copies = Arc::new(Copies::new(engine, store.member(), is_required));
+        let copies = Arc::new(Replicas::new(replica_store, store.member(), is_required));
         let (results_for, started_at) = (store.results_for(), store.opened_at());
         Self {
             store,
@@ -110,7 +110,7 @@ impl Replicator {
 
     /// Starts replicating new jobs, whether or not the servers respond.
     pub fn begin(&self) {
-        self.store.copy_to(&self.copies);
+        self.store.replicate_to(&self.copies);
     }
 
     /// Disables replication. New jobs are accepted without replicas, and held jobs are released, as after a restart.
@@ -140,7 +140,7 @@ impl Replicator {
     pub fn status(&self) -> ReplicationStatus {
         let status = self.copies.status();
         // The store starts replicating shortly after the servers first respond.
-        ReplicationStatus { is_up: status.is_up && self.store.is_copied(), ..status }
+        ReplicationStatus { is_up: status.is_up && self.store.is_replicated(), ..status }
     }
 
     /// Holds the jobs that others may have taken over while this member was down. Call this before running any job.
@@ -162,10 +162,10 @@ impl Replicator {
                     None => std::future::pending().await,
                 }
             };
-            let copied = self.run_backfill();
+            let replication = self.run_backfill();
             tokio::join!(
                 connected,
-                copied,
+                replication,
                 self.follow(),
                 self.send_heartbeats(),
                 self.watch_members(),
@@ -267,13 +267,13 @@ impl Replicator {
         }
         while let Some(id) = self.copies.withdraw().await? {
             // If the caller left while the job was being stored, it exists locally and must be replicated again.
-            self.store.set_copy(id, (CopyState::Open, CopyState::Put), 0, now()).await?;
+            self.store.set_sync_state(id, (SyncState::Open, SyncState::Put), 0, now()).await?;
         }
-        let retried = self.store.copied(CopyState::Again, None, STEP).await?;
+        let retried = self.store.in_sync_state(SyncState::Again, None, STEP).await?;
         let deleted = each(CONCURRENCY, retried, |job| self.delete_end(job)).await;
-        let ended = self.store.copied(CopyState::End, None, STEP).await?;
-        let lost = self.store.copied(CopyState::Put, None, STEP).await?;
-        let held = self.store.copied(CopyState::Ask, *cursor, STEP).await?;
+        let ended = self.store.in_sync_state(SyncState::End, None, STEP).await?;
+        let lost = self.store.in_sync_state(SyncState::Put, None, STEP).await?;
+        let held = self.store.in_sync_state(SyncState::Ask, *cursor, STEP).await?;
         *cursor = held.last().map(|job| job.id.number);
         let is_more = [&ended, &lost].iter().any(|jobs| jobs.len() == STEP as usize);
         let published = each(CONCURRENCY, ended, |job| self.publish_end(job)).await;
@@ -287,7 +287,7 @@ impl Replicator {
     /// Deletes any end record from before a manual retry, so that the job's new outcome wins.
     async fn delete_end(&self, job: Job) -> Result<(), StoreError> {
         self.copies.delete_end(job.name()).await?;
-        self.store.set_copy(job.id, (CopyState::Again, CopyState::End), 0, now()).await
+        self.store.set_sync_state(job.id, (SyncState::Again, SyncState::End), 0, now()).await
     }
 
     /// Acquires the permit to load a large body. A small body needs none.
@@ -313,8 +313,8 @@ impl Replicator {
         let body = answer.map(|answer| answer.body).unwrap_or_default();
         match self.copies.end(job.name(), end, body).await {
             Ok(()) => {
-                let step = (CopyState::End, CopyState::Done);
-                self.store.set_copy(job.id, step, self.status().copies, now()).await
+                let step = (SyncState::End, SyncState::Done);
+                self.store.set_sync_state(job.id, step, self.status().copies, now()).await
             }
             Err(ReplicationError::Conflict) => {
                 // Loading the winning response may need the permit.
@@ -349,11 +349,11 @@ impl Replicator {
         let Some(submitted) = self.store.submission(job.id).await? else { return Ok(()) };
         self.copies.delete_end(job.name()).await?;
         let to = match self.copies.open(job.name(), &submitted, job.created_at).await {
-            Ok(()) => CopyState::Open,
-            Err(ReplicationError::Conflict) => CopyState::Ask,
+            Ok(()) => SyncState::Open,
+            Err(ReplicationError::Conflict) => SyncState::Ask,
             Err(error) => return Err(error.into()),
         };
-        self.store.set_copy(job.id, (CopyState::Put, to), self.status().copies, now()).await
+        self.store.set_sync_state(job.id, (SyncState::Put, to), self.status().copies, now()).await
     }
 
     /// Looks up a held job in the replica store, and acts on its state. Returns whether the job is resolved.
@@ -364,20 +364,22 @@ impl Replicator {
         let before = job.created_at < self.started_at;
         let downtime = if before { self.started_at.saturating_sub(self.store.seen_at()) } else { 0 };
         let downtime = Duration::from_millis(downtime);
-        let from = if is_taken_over { CopyState::Take } else { CopyState::Ask };
+        let from = if is_taken_over { SyncState::Take } else { SyncState::Ask };
         match rules::next(state, self.copies.own(), is_taken_over, downtime) {
             Next::Run => {
-                self.store.set_copy(job.id, (from, CopyState::Open), self.status().copies, now()).await?;
+                self.store
+                    .set_sync_state(job.id, (from, SyncState::Open), self.status().copies, now())
+                    .await?;
             }
             Next::Resubmit => {
                 warn!(job = %id, "the job replication servers have lost a job: it is submitted again");
-                self.store.set_copy(job.id, (from, CopyState::Put), 0, now()).await?;
+                self.store.set_sync_state(job.id, (from, SyncState::Put), 0, now()).await?;
             }
             Next::Wait => return Ok(false),
             Next::AdoptEnd => return self.adopt_end(&job).await,
             Next::Unknown => self.store.fail_unknown(job.id, now()).await?,
             Next::Forget => {
-                self.store.delete_job(job.id, CopyState::Take).await?;
+                self.store.delete_job(job.id, SyncState::Take).await?;
             }
         }
         Ok(true)
@@ -409,14 +411,14 @@ impl Replicator {
         let copies = self.status().copies;
         if let Some(end) = self.copies.read::<End>(id).await? {
             let answer = self.answer_of(id, &end).await?;
-            return Ok(Some(Elsewhere::Copied(Box::new(end.head.to_job(id, copies)), answer)));
+            return Ok(Some(Elsewhere::Replica(Box::new(end.head.to_job(id, copies)), answer)));
         }
         let open = self.copies.read::<Open>(id).await?;
         Ok(open.and_then(|open| match open.head.holder {
             // The job has ended and expired locally.
             holder if holder == self.copies.own() => None,
             holder if holder == id.member => {
-                Some(Elsewhere::Copied(Box::new(open.head.to_job(id, copies)), None))
+                Some(Elsewhere::Replica(Box::new(open.head.to_job(id, copies)), None))
             }
             holder => Some(Elsewhere::At(holder)),
         }))

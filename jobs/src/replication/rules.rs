@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_engine_lost_is_handed_in_again_unless_it_may_have_forgotten_the_end() {
+    fn what_the_replica_store_lost_is_handed_in_again_unless_it_may_have_forgotten_the_end() {
         assert_eq!(next(RemoteState::Nothing, member(1), false, 30 * DAY), Next::Resubmit);
         assert_eq!(next(RemoteState::Nothing, member(1), false, 36 * DAY), Next::Unknown);
     }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_that_was_off_has_nobody_taken_for_dead() {
+    fn a_replica_store_that_was_off_has_nobody_taken_for_dead() {
         let start = tokio::time::Instant::now().into_std();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut liveness = liveness();

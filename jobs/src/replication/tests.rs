@@ -203,7 +203,7 @@ impl Member {
                 let answer = self.replicator.store().answer(here).await.unwrap();
                 Some((job.status, answer.map(|answer| answer.body)))
             }
-            Elsewhere::Copied(job, answer) => Some((job.status, answer.map(|answer| answer.body))),
+            Elsewhere::Replica(job, answer) => Some((job.status, answer.map(|answer| answer.body))),
             Elsewhere::At(_) => None,
         }
     }
@@ -525,7 +525,7 @@ async fn what_was_taken_before_there_were_servers_is_copied_once_there_are() {
     let jobs = [press.submit(vec![1]).await.unwrap(), press.submit(vec![2]).await.unwrap()];
     assert_eq!((jobs[0].copies, servers.count("")), (0, 0));
     assert_eq!(press.run_one().await, Some(vec![1].into()));
-    assert!(!press.replicator.store().was_copied());
+    assert!(!press.replicator.store().was_replicated());
 
     press.replicator.begin();
     assert_eq!(press.replicator.store().backfill(9).await.unwrap(), 1, "one has ended");
@@ -564,7 +564,7 @@ async fn jobs_that_earlier_servers_had_are_given_to_new_ones() {
     drop(press);
     // Replication was disabled in between.
     let press = Member::without_copies(crate::now(), disk, 1, &servers);
-    assert!(press.replicator.store().was_copied());
+    assert!(press.replicator.store().was_replicated());
     press.replicator.backfill_step().await.unwrap();
     press.settle().await;
     press.settle().await;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_util::text::excerpt;
+use lineside_wire::display::excerpt;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::{

@@ -1,6 +1,5 @@
 //! The database operations. Each runs within a transaction that it shares with other operations.
 
-mod copied;
 mod documents;
 mod due;
 mod fair_queue;
@@ -10,6 +9,7 @@ mod migrate;
 mod notices;
 mod payloads;
 mod queue;
+mod replication;
 
 use std::{
     collections::BTreeSet,
@@ -26,8 +26,8 @@ use rusqlite::{Connection, ErrorCode, Params, params};
 use tokio::sync::broadcast;
 use tracing::warn;
 
-pub(crate) use copied::{Copied, CopyState};
 pub(crate) use payloads::Payload;
+pub(crate) use replication::{ReplicationColumns, SyncState};
 
 use super::{
     Limits,

@@ -6,7 +6,7 @@ use lineside_gateway::commissioning::OfRecipe;
 use lineside_member_config::Config;
 use lineside_member_control::child;
 pub(super) use lineside_member_control::child::Progress;
-use lineside_teach_engine::{replay::Order, teaching::Request};
+use lineside_teach_driver::{replay::Order, teaching::Request};
 use serde::de::DeserializeOwned;
 
 use super::images::ImageSet;

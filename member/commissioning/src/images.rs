@@ -22,7 +22,7 @@ use lineside_gateway::commissioning::{Label, OfRecipe};
 use lineside_node::{DecodedImage, Sha256};
 use lineside_records::ImageInfo;
 use lineside_teach::IMAGES_MAX;
-use lineside_teach_engine::store::uploaded_backbone;
+use lineside_teach_driver::store::uploaded_backbone;
 use lineside_wire::ModelName;
 
 const DIRECTORY: &str = "commissioning";

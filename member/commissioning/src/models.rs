@@ -8,7 +8,7 @@ use lineside_member_config::recipes::serving;
 use lineside_member_control::models::Inheritance;
 use lineside_mesh::{Destination, Outbound};
 use lineside_station::Recipe;
-use lineside_teach_engine::{
+use lineside_teach_driver::{
     replay::{Order, Setup, as_inspected, with_heatmap},
     serving::REPORT_JSON,
 };

@@ -7,7 +7,7 @@ use lineside_member_config::{
     recipes::{self, serving},
 };
 use lineside_station::Recipe;
-use lineside_teach_engine::replay::{Pair, Setup};
+use lineside_teach_driver::replay::{Pair, Setup};
 use lineside_wire::{ModelInfo, ModelName};
 use serde::Serialize;
 use serde_json::json;

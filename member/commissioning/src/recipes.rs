@@ -24,7 +24,7 @@ use lineside_member_serving::stations::cameras::is_password_missing;
 use lineside_node::Sha256;
 use lineside_station::{Recipe, StationConfig};
 use lineside_teach::THRESHOLD;
-use lineside_teach_engine::replay::{Pair, Replay};
+use lineside_teach_driver::replay::{Pair, Replay};
 use lineside_wire::{Executed, Fault, FaultCode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use lineside_member_serving::stations::Directory;
-use lineside_teach_engine::replay::{Order, Pair, Replay};
+use lineside_teach_driver::replay::{Order, Pair, Replay};
 use serde_json::Value;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -174,7 +174,7 @@ impl Replays {
 
 #[cfg(test)]
 mod tests {
-    use lineside_teach_engine::replay::Setup;
+    use lineside_teach_driver::replay::Setup;
 
     use super::*;
 

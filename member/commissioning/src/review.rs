@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lineside_records::Verdict;
-use lineside_teach_engine::{
+use lineside_teach_driver::{
     replay::{Replay, Replayed},
     runner::Run,
 };

@@ -15,7 +15,7 @@ use lineside_gateway::{
 use lineside_member_serving::{gateway::upload::Upload, stations::Directory};
 use lineside_node::Sha256;
 use lineside_teach::{Backbone, GOOD_MIN, Region, SIZES, Switches, THRESHOLD};
-use lineside_teach_engine::{serving::REPORT_JSON, teaching::Request};
+use lineside_teach_driver::{serving::REPORT_JSON, teaching::Request};
 use lineside_wire::{Fault, FaultCode, ModelName, teaching::REPORT_FILE};
 use serde_json::{Value, json};
 use tokio::sync::Notify;

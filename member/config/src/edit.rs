@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 use toml::Value;
 
 use crate::{

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_util::text::one_line;
-use lineside_wire::SettingsRevision;
+use lineside_wire::{SettingsRevision, display::one_line};
 use toml::{Table, Value};
 
 use super::{

@@ -13,8 +13,7 @@ use lineside_certs::WebName;
 use lineside_disk::{text, toml_hint::with_hint};
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
-use lineside_util::spelling;
-use lineside_wire::WEB_NAMES_MAX;
+use lineside_wire::{WEB_NAMES_MAX, spelling};
 use toml::de::{DeTable, DeValue};
 
 use super::{

@@ -3,8 +3,7 @@
 use lineside_gateway::upstream::config::{
     Protocol, Reason, RouteConfig, TargetConfig, UnsureConfig, UnsureMode, UpstreamConfig,
 };
-use lineside_util::spelling;
-use lineside_wire::ModelName;
+use lineside_wire::{ModelName, spelling};
 
 use super::{
     error::{InvalidConfig, Mistake},

@@ -40,7 +40,7 @@ pub struct Config {
     /// `[records]`: which inspections are recorded.
     pub records: lineside_records::Settings,
     /// `[quality]`: warnings about part quality.
-    pub quality: lineside_records_quality::Settings,
+    pub quality: lineside_records::quality::Settings,
     /// `[certs]`: certificate issuance on a CA host.
     pub certs: Certs,
     /// `[backup]`: the destination and schedule of backups.

@@ -14,7 +14,7 @@ use lineside_gateway::{
     upstream::config::{Protocol, Reason, UnsureMode},
 };
 use lineside_jobs::ReplicationSecret;
-use lineside_records_quality::AcceptedNok;
+use lineside_records::quality::AcceptedNok;
 use lineside_station::{ByteOrder, CameraMode, RegisterTable, S7Connection};
 use lineside_wire::ModelName;
 use toml::{Spanned, de::DeValue};

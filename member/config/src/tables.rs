@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap, ops::Range};
 use lineside_brokers::BrokerConfig;
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
-use lineside_util::spelling;
+use lineside_wire::spelling;
 use toml::{Spanned, de::DeValue};
 
 use super::{error::Mistake, keys::is_name, setting::Raw};

@@ -9,8 +9,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lineside_util::backoff;
-use lineside_wire::{HeldPieces, NodeId};
+use lineside_wire::{HeldPieces, NodeId, backoff};
 use tokio::time::Instant;
 
 /// The maximum number of requests in flight per source, and in total. They are enough to keep a link busy during a

@@ -10,7 +10,7 @@ use lineside_gateway::{
     observe::{Observation, PredictionObserver},
 };
 use lineside_member_config::Config;
-use lineside_records_quality::{Part, Quality, Warning};
+use lineside_records::quality::{Part, Quality, Warning};
 use lineside_station::Inspection;
 use lineside_wire::{Diagnostic, ModelVersion, Severity, image_check::Cause};
 use tokio::time::Instant;

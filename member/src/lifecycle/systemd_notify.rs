@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_util::text::excerpt;
+use lineside_wire::display::excerpt;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Maximum length of the status, so that `systemctl status` shows it on one line.

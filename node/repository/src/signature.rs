@@ -9,8 +9,7 @@ use std::{
 };
 
 use lineside_onnx::protobuf;
-use lineside_util::varint;
-use lineside_wire::{Datatype, TensorSpec};
+use lineside_wire::{Datatype, TensorSpec, varint};
 
 /// Field numbers of `onnx.proto`.
 const MODEL_GRAPH: u64 = 7;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use lineside_node_repository::clipped;
-use lineside_util::text::one_line;
+use lineside_wire::display::one_line;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use tokio::time::Instant;
 

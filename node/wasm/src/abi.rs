@@ -8,8 +8,9 @@
 
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::RunError;
-use lineside_util::text::one_line;
-use lineside_wire::{AlignedBuffer, Datatype, Limits, RANK_MAX, Shape, Tensor, TensorSpec};
+use lineside_wire::{
+    AlignedBuffer, Datatype, Limits, RANK_MAX, Shape, Tensor, TensorSpec, display::one_line,
+};
 
 const WORD_BYTES: usize = 4;
 const TENSOR_WORDS: usize = 12;

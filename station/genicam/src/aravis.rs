@@ -13,7 +13,7 @@ use std::{
 };
 
 use libloading::Library;
-use lineside_util::text::one_line;
+use lineside_wire::display::one_line;
 use serde::Serialize;
 
 const LIBRARY: &str = if cfg!(target_os = "macos") { "libaravis-0.8.0.dylib" } else { "libaravis-0.8.so.0" };

@@ -5,12 +5,11 @@ use std::{
     time::Duration,
 };
 
-use lineside_station_machine::PART_ID_CHARS_MAX;
 use lineside_wire::TriggerKind;
 use serde::{Deserialize, Serialize};
 
 use super::{InvalidStation, MILLISECOND, MINUTE, check, check_time};
-use crate::registers::RegisterMap;
+use crate::{machine::PART_ID_CHARS_MAX, registers::RegisterMap};
 
 /// Most addresses in `allow`.
 const ALLOWED_MAX: usize = 64;

@@ -7,8 +7,6 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
-use lineside_station_machine::{Input, Outcome, PlcSignals, SELECTION_LASTS, StationSignals};
-
 use super::{
     Link, PeerBlock, ethernet_ip,
     guard::{Finding, Guard, QUIET},
@@ -20,6 +18,7 @@ use super::{
 use crate::{
     config::{PlcClientConfig, Protocol, RegisterTable, S7Connection},
     driver,
+    machine::{Input, Outcome, PlcSignals, SELECTION_LASTS, StationSignals},
     registers::{self, HASH, OFFER, READY, RegisterMap, StationWords, Write},
 };
 

@@ -16,9 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lineside_station_machine::{HEARTBEAT_INTERVAL, Outcome, StationSignals};
-
-use crate::registers::{self, HEARTBEAT_WORD, StationWords};
+use crate::{
+    machine::{HEARTBEAT_INTERVAL, Outcome, StationSignals},
+    registers::{self, HEARTBEAT_WORD, StationWords},
+};
 
 /// A heartbeat that stands still for five beats has stopped. So after a pause as long, another station may have begun.
 pub(super) const QUIET: Duration = Duration::from_millis(500);

@@ -2,8 +2,7 @@
 
 use std::{fmt::Debug, str::FromStr};
 
-use lineside_records::RecordId;
-use lineside_records_quality::AcceptedNok;
+use lineside_records::{RecordId, quality::AcceptedNok};
 
 /// A record's id, or an accepted NOK share.
 pub fn records(bytes: &[u8]) {

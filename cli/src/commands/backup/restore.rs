@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use lineside_backup::{Destination, Gap};
-use lineside_util::text::printable;
-use lineside_wire::Role;
+use lineside_wire::{Role, display::printable};
 
 use super::{
     access::{failure, passphrase, with_watchdog},

@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use clap::Args;
 use lineside_certs::AUTHORITY_DIRECTORY;
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 
 use crate::{
     exit::{Exit, Failure, Outcome},

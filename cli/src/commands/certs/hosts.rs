@@ -6,8 +6,7 @@ use clap::Args;
 use lineside_certs::{Credentials, Identity, IssuedRow, Subject, roles};
 use lineside_client::{Client, Standing};
 use lineside_mesh::{CallFailure, Destination, Outbound};
-use lineside_util::text::printable;
-use lineside_wire::{Empty, MemberRow, NodeId, PayloadBuilder, Role, decode_part};
+use lineside_wire::{Empty, MemberRow, NodeId, PayloadBuilder, Role, decode_part, display::printable};
 use tokio::time::timeout;
 
 use super::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority, unusable_identity};

@@ -21,7 +21,7 @@ use std::{
 };
 
 use anyhow::anyhow;
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 
 use crate::exit::{Exit, Failure, OrFail as _};
 

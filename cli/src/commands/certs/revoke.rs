@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
 use lineside_certs::{Identity, IssuedRow, Revoke};
-use lineside_util::text::printable;
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, display::printable};
 use serde::Serialize;
 
 use super::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority};

@@ -7,8 +7,7 @@ use lineside_certs::{
     AuthorityError, CertificateRequest, IDENTITY_DIRECTORY, Identity, IssuedRow, Rotation, Subject,
 };
 use lineside_client::Standing;
-use lineside_util::text::printable;
-use lineside_wire::{MemberRow, NodeId, Role};
+use lineside_wire::{MemberRow, NodeId, Role, display::printable};
 use serde::Serialize;
 
 use super::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority, unusable_identity};

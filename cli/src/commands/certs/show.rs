@@ -11,8 +11,7 @@ use lineside_certs::{
     AUTHORITY_DIRECTORY, Authority, CertificateSummary, Clock, IDENTITY_DIRECTORY, Identity, IdentityError,
     Renewal, Trust,
 };
-use lineside_util::text::printable;
-use lineside_wire::{ClusterId, NodeId, Role, TrustList, decode_part};
+use lineside_wire::{ClusterId, NodeId, Role, TrustList, decode_part, display::printable};
 use serde::Serialize;
 
 use super::local_authority::{seconds, unusable_identity};

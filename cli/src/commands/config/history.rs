@@ -6,8 +6,9 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
-use lineside_util::text::printable;
-use lineside_wire::{MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, method};
+use lineside_wire::{
+    MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, display::printable, method,
+};
 use serde::Serialize;
 
 use super::push::{MemberChanges, describe, push};

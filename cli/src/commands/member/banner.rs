@@ -10,8 +10,7 @@ use std::{
 use lineside_certs::TOKEN_LIFETIME;
 use lineside_gateway::{KeysMode, LOGIN_LIFETIME};
 use lineside_node::{Node, RejectedEntry};
-use lineside_util::text::printable;
-use lineside_wire::{ModelInfo, ModelState, Role, versions::explain};
+use lineside_wire::{ModelInfo, ModelState, Role, display::printable, versions::explain};
 use tokio::time::{Instant, sleep};
 
 use crate::{

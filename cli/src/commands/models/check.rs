@@ -10,7 +10,7 @@ use lineside_node::{
     Examination, ExamineError, ExaminedModel, ExaminedVersion, Opening, Outlook, examine, examine_one,
     folder_of_graph, runtime,
 };
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 
 use super::list::{TaskLine, batching_text, size, specs, task_lines};
 use crate::{

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use lineside_node::Opening;
-use lineside_teach_engine::workers;
+use lineside_teach_driver::workers;
 use serde::de::DeserializeOwned;
 
 use super::check::opening_for;

@@ -15,7 +15,7 @@ use clap::Args;
 use lineside_client::Client;
 use lineside_node::{ExecutionOverride, Opening, Precision};
 use lineside_records::{Filter, Record};
-use lineside_teach_engine::{
+use lineside_teach_driver::{
     comparison::{Comparison, Report},
     replay::as_inspected,
     runner::{self, Runner},

@@ -8,7 +8,7 @@ use std::{
 
 use lineside_hub::{Download, Event, Hub, HubError, HubSettings, Reference, Selection};
 use lineside_install::cache_directory;
-use lineside_teach_engine::files::free_path;
+use lineside_teach_driver::files::free_path;
 use lineside_wire::{ModelName, method};
 use serde::Serialize;
 use tokio::{runtime::Runtime, time::Instant};

@@ -11,7 +11,7 @@ use clap::Args;
 use futures_util::StreamExt as _;
 use lineside_node::{BIT_DEPTHS, DecodedImage};
 use lineside_records::{Filter, Verdict};
-use lineside_teach_engine::{
+use lineside_teach_driver::{
     folders::is_image,
     image_limits::{BRIGHTNESS_MARGIN, Section},
     replay::as_inspected,

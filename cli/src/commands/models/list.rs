@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use lineside_client::{Roster, Standing};
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 pub(crate) use lineside_wire::versions::specs;
 use lineside_wire::{
     EngineInfo, ExecutionInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, Task, TaskInfo,

@@ -1,4 +1,4 @@
-//! `lineside models teach`: makes an anomaly model from images of good parts. `lineside_teach_engine` does the work.
+//! `lineside models teach`: makes an anomaly model from images of good parts. `lineside_teach_driver` does the work.
 //!
 //! ```text
 //!   records, serving version ─> the engine ─> publish: compare, push
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use clap::Args;
 use lineside_certs::roles;
 use lineside_teach::{Region, Report, SIZES};
-use lineside_teach_engine::{
+use lineside_teach_driver::{
     store::{Store, uploaded_backbone},
     teaching::{Inputs, Request, Station},
 };

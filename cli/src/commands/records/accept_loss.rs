@@ -3,8 +3,7 @@
 use clap::Args;
 use lineside_certs::roles;
 use lineside_client::AskError;
-use lineside_util::text::printable;
-use lineside_wire::{FaultCode, NodeId};
+use lineside_wire::{FaultCode, NodeId, display::printable};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

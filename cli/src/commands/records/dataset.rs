@@ -9,10 +9,12 @@ use std::{
 
 use futures_util::StreamExt as _;
 use image::{ImageDecoder as _, ImageReader, metadata::Orientation};
-use lineside_records::{NoImage, Record};
-use lineside_records_export::{
-    Labelled, LabelledBy, Model, Unlabelled, classes, csv, file_name,
-    yolo::{self, Labeller},
+use lineside_records::{
+    NoImage, Record,
+    export::{
+        Labelled, LabelledBy, Model, Unlabelled, classes, csv, file_name,
+        yolo::{self, Labeller},
+    },
 };
 use lineside_wire::{TaskInfo, task_kind};
 

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use lineside_records_export::csv::{self, Separator};
+use lineside_records::export::csv::{self, Separator};
 use serde::Serialize;
 
 use super::{CommonArgs, dataset, filter::FilterArgs, source::Pages, unwritable};

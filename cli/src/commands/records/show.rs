@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path::PathBuf};
 
 use clap::Args;
-use lineside_records::{NoImage, Record, RecordId};
-use lineside_records_export::csv::timestamp;
-use lineside_util::text::printable;
+use lineside_records::{NoImage, Record, RecordId, export::csv::timestamp};
+use lineside_wire::display::printable;
 use serde_json::Value;
 
 use super::{CommonArgs, unwritable};

@@ -8,8 +8,9 @@ use lineside_client::{Client, Standing};
 use lineside_gateway::records::RecordsClient;
 use lineside_mesh::Destination;
 use lineside_records::{Correction, Filter, PAGE_RECORDS_MAX, Record, RecordId, Search, Verdict};
-use lineside_util::text::printable;
-use lineside_wire::{Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, method, wall_clock};
+use lineside_wire::{
+    Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, display::printable, method, wall_clock,
+};
 
 use crate::{
     commands::connect::{call_failed, members},

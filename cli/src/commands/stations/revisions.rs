@@ -3,8 +3,7 @@
 use clap::Args;
 use lineside_client::Client;
 use lineside_member::lacks_version;
-use lineside_util::text::printable;
-use lineside_wire::{MemberRow, SettingsRevision, method};
+use lineside_wire::{MemberRow, SettingsRevision, display::printable, method};
 use serde_json::Value;
 
 use super::CommonArgs;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lineside_client::Client;
-use lineside_records_export::csv::timestamp;
+use lineside_records::export::csv::timestamp;
 use lineside_station::{ErrorCode, Outcome as Verdict};
 use lineside_wire::{MemberRow, wall_clock};
 use serde_json::{Value, json};

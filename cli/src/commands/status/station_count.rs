@@ -3,7 +3,7 @@
 use std::fmt;
 
 use lineside_gateway::stations::StationList;
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 use serde::Serialize;
 use serde_json::{Map, Value};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lineside_gateway::upstream_report::{BudgetRow, UpstreamReport, UpstreamRow};
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 
 use super::{GatewayChecks, HOW_TO_ADD, Listing};
 use crate::{

@@ -5,7 +5,7 @@
 //! checks instead of a load balancer's.
 
 use http::{HeaderValue, StatusCode};
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 use schemars::JsonSchema;
 use serde::Serialize;
 

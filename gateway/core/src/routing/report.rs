@@ -10,8 +10,7 @@ use lineside_gateway_upstream::{
     budget::BudgetStatus,
     config::{Protocol, UpstreamConfig},
 };
-use lineside_util::time::micros;
-use lineside_wire::ModelName;
+use lineside_wire::{ModelName, duration::micros};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

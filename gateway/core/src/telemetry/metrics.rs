@@ -35,7 +35,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-pub use lineside_records_quality as quality;
+pub use lineside_records::quality;
 
 pub use inferences::{Outcome, Pending, STEPS, Totals, longest};
 pub use links::{register_bodies, register_links};

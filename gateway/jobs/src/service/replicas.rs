@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use lineside_gateway_core::{errors::Rejection, transport::response::HttpResponse};
 use lineside_jobs::{
-    Elsewhere::{At, Copied, Here},
+    Elsewhere::{At, Here, Replica},
     Job, JobId, Position, ReplicationSecret, ReplicationStatus, Replicator,
 };
 use serde_json::value::RawValue;
@@ -42,7 +42,7 @@ pub(super) async fn handle(
         let (job, answer) = match replicator.elsewhere(id).await {
             Ok(Some(Here(id))) => return service.call_local(request, id).await,
             Ok(Some(At(member))) => return remote::forward(service, member, request).await,
-            Ok(Some(Copied(job, answer))) => (job, answer),
+            Ok(Some(Replica(job, answer))) => (job, answer),
             Ok(None) | Err(_) => return Err(offline_error),
         };
         let has_expired = job.expires_at.is_some_and(|at| at <= now());
@@ -87,7 +87,7 @@ fn is_waiting(job: &RawValue) -> bool {
 
 /// Returns the replication status as this gateway sees it. Only operators get it, because errors reveal host names.
 pub(super) fn local_row(service: &JobService, jobs: &Jobs) -> Option<ReplicationRow> {
-    let status = jobs.engine().filter(|_| service.caller.is_operator())?;
+    let status = jobs.replication().filter(|_| service.caller.is_operator())?;
     let ReplicationStatus { servers, is_managed, copies, is_up, replicas, problem } = status;
     let gateway = service.own_name();
     let replicas = replicas.into_iter().map(ReplicaRow::from).collect();

@@ -16,11 +16,14 @@ use lineside_gateway_core::{
         upload::Upload,
     },
 };
-use lineside_gateway_records::{rejection, unknown_record};
 use serde_json::json;
 
 use super::{CameraFailure, Label, OfRecipe, backend, engineer};
-use crate::{services::Shard, stations::image_response};
+use crate::{
+    records::{rejection, unknown_record},
+    services::Shard,
+    stations::image_response,
+};
 
 /// The backbone is 88 MB, which exceeds the limit for other bodies.
 const BACKBONE_BYTES_MAX: usize = 96 << 20;

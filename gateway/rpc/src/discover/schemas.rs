@@ -1,8 +1,8 @@
 //! JSON Schemas of params and results: derived where a type is sent, else written by hand. A test at the real gateway
 //! compares them with its responses.
 
+use crate::records;
 use lineside_gateway_core::{cluster::Invitation, json::schema, routing::report};
-use lineside_gateway_records as records;
 use lineside_wire as wire;
 use serde_json::{Value, json};
 

@@ -22,7 +22,7 @@ use lineside_gateway_core::{
     admission::auth::Session, endpoints::health, errors, json::schema, transport::shared_memory,
 };
 use lineside_gateway_jobs as jobs;
-use lineside_gateway_records as records;
+use lineside_gateway_rpc::records;
 use serde_json::{Map, Value, json};
 
 /// Every schema by name.

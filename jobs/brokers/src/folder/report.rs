@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, io, path::Path};
 
-use lineside_util::text::printable;
+use lineside_wire::display::printable;
 
 use super::{
     files::{DEPTH_MAX, ENTRIES_MAX, Listing},

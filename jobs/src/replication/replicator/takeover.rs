@@ -10,10 +10,10 @@ use crate::{
     Job, JobId, Status, StoreError,
     replication::{
         ReplicationError,
-        copies::{End, Open},
+        replicas::{End, Open},
         rules::Liveness,
     },
-    sqlite::CopyState,
+    sqlite::SyncState,
 };
 
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(5);
@@ -119,7 +119,7 @@ impl Replicator {
     /// Takes over all jobs of failed members, and cleans up this member's own replicas.
     async fn take_over(&self, liveness: &Liveness, now: Instant) -> Result<(), StoreError> {
         // First resolve earlier takeovers whose result is unknown.
-        let unresolved = self.store.copied(CopyState::Take, None, u32::MAX).await?;
+        let unresolved = self.store.in_sync_state(SyncState::Take, None, u32::MAX).await?;
         each(CONCURRENCY, unresolved, |job| self.reconcile(job, true)).await?;
         let mut open = self.copies.open_ids().await?;
         if liveness.gone(now) == 0 {
@@ -170,7 +170,7 @@ impl Replicator {
             return Ok(false);
         }
         if let Some(old) = local.take_if(|job| is_old(job))
-            && !self.store.delete_job(old.id, CopyState::Done).await?
+            && !self.store.delete_job(old.id, SyncState::Done).await?
         {
             return Ok(false);
         }
@@ -190,12 +190,12 @@ impl Replicator {
         };
         match self.copies.take_over(id, &open).await {
             Ok(()) => {
-                let step = (CopyState::Take, CopyState::Open);
-                self.store.set_copy(row, step, self.status().copies, now()).await?;
+                let step = (SyncState::Take, SyncState::Open);
+                self.store.set_sync_state(row, step, self.status().copies, now()).await?;
                 Ok(true)
             }
             Err(ReplicationError::Conflict) => {
-                self.store.delete_job(row, CopyState::Take).await?;
+                self.store.delete_job(row, SyncState::Take).await?;
                 Ok(false)
             }
             // The next scan finds out whether the takeover succeeded.
@@ -220,8 +220,8 @@ impl Replicator {
         let _permit = if open.is_long() { Some(self.long_body.lock().await) } else { None };
         let (job, created_at) = open.head.clone().with(self.copies.body(id, &open).await?);
         let row = self.store.take_over(id, job, created_at).await?;
-        let step = (CopyState::Take, CopyState::Open);
-        self.store.set_copy(row, step, self.status().copies, now()).await?;
+        let step = (SyncState::Take, SyncState::Open);
+        self.store.set_sync_state(row, step, self.status().copies, now()).await?;
         Ok(true)
     }
 }

@@ -22,13 +22,13 @@ impl Table {
         let old = now.saturating_sub(millis(UNKNOWN_AFTER));
         let running = self.jobs("status = 'running' ORDER BY seq", ())?;
         for job in &running {
-            let (lease, is_copied): (Option<i64>, bool) = self.db.query_row(
+            let (lease, is_replicated): (Option<i64>, bool) = self.db.query_row(
                 "SELECT lease_until, coalesce(copy IN ('open', 'ask'), 0) FROM jobs WHERE number = ?1",
                 [job.id.number.cast_signed()],
                 |row| Ok((row.get(0)?, row.get(1)?)),
             )?;
             // For a replicated job, the replica store shows whether another member has run it.
-            if !is_copied && lease.is_some_and(|lease| lease < sql(old)) {
+            if !is_replicated && lease.is_some_and(|lease| lease < sql(old)) {
                 let reason = "this member stopped while the job ran, and its outcome is not known: retry it if \
                     running twice is safe";
                 self.fail(job, reason, now)?;

@@ -3,7 +3,7 @@
 use rusqlite::{OptionalExtension as _, params};
 
 use super::{
-    Body, Copied, FileGuard, Table, millis,
+    Body, FileGuard, ReplicationColumns, Table, millis,
     rows::{self, sql},
 };
 use crate::{
@@ -16,7 +16,7 @@ impl Table {
         &mut self,
         id: JobId,
         job: &NewJob,
-        copied: Option<&Copied>,
+        replication: Option<&ReplicationColumns>,
         (body, written): (Body, FileGuard),
         now: UnixMs,
     ) -> Result<Job, StoreError> {
@@ -64,8 +64,8 @@ impl Table {
             table.put("requests", seq, &RequestHead::of(&job.request), &body)?;
             table.used.jobs += 1;
             table.written.push(written);
-            if let Some(copied) = copied {
-                table.record_copy(id, copied)?;
+            if let Some(replication) = replication {
+                table.record_replication(id, replication)?;
             }
             table.queue_broadcast(id)
         })

@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use lineside_balancer::Roster;
 use lineside_distribution::{StoredCopy, Wanted};
-use lineside_util::backoff;
-use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, NodeId, PIECE_BYTES, SharedModels};
+use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, NodeId, PIECE_BYTES, SharedModels, backoff};
 use tokio::{
     sync::watch,
     task::JoinSet,

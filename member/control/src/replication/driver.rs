@@ -6,7 +6,7 @@ use lineside_gateway::{JobsConfig, Services};
 use lineside_jobs::{NatsConfig, ReplicationSecret, ServerPorts};
 use lineside_member_config::Config;
 use lineside_mesh::Mesh;
-use lineside_wire::{EngineConnectParams, EnginePort, problem::JOB_SERVER_DOWN};
+use lineside_wire::{ReplicationConnectParams, ReplicationPort, problem::JOB_SERVER_DOWN};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -156,14 +156,14 @@ impl DriverState {
         self.publish_server_state(plan);
         if let Some(runner) = gateway.and_then(Services::jobs) {
             for server in plan.numbers().skip(self.clients.len()) {
-                let wanted = EngineConnectParams { server, port: EnginePort::Clients };
+                let wanted = ReplicationConnectParams { server, port: ReplicationPort::Clients };
                 self.clients.push(Forwarder::open(&self.connector, wanted).await?);
             }
             let open = self.clients.iter().take(plan.locations.len());
             let ports: Vec<_> = open.map(|forwarder| forwarder.port).collect();
-            let servers = jobs.copied_through(&ports);
+            let servers = jobs.forwarded_servers(&ports);
             if let Some(servers) = servers.clone().filter(|_| servers != self.target) {
-                runner.copy_to(servers);
+                runner.replicate_to(servers);
             }
             self.target = servers;
         }
@@ -173,7 +173,7 @@ impl DriverState {
     async fn start(&mut self, wanted: WantedServer) -> io::Result<Server> {
         let mut routes = Vec::new();
         for server in wanted.others.iter().copied() {
-            let wanted = EngineConnectParams { server, port: EnginePort::Routes };
+            let wanted = ReplicationConnectParams { server, port: ReplicationPort::Routes };
             routes.push(Forwarder::open(&self.connector, wanted).await?);
         }
         // An empty error means that the server is starting, which is not reported.

@@ -3,7 +3,7 @@
 use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use lineside_mesh::{CallFailure, Mesh, Outbound, Tunnel};
-use lineside_wire::{EngineConnectParams, EnginePort, FaultCode, method};
+use lineside_wire::{FaultCode, ReplicationConnectParams, ReplicationPort, method};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -44,7 +44,7 @@ pub(crate) struct Forwarder {
 
 impl Forwarder {
     /// Listens on an ephemeral port.
-    pub(super) async fn open(connector: &Connector, wanted: EngineConnectParams) -> io::Result<Self> {
+    pub(super) async fn open(connector: &Connector, wanted: ReplicationConnectParams) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let port = listener.local_addr()?.port();
         let mut running = JoinSet::new();
@@ -53,7 +53,7 @@ impl Forwarder {
     }
 }
 
-async fn accept(listener: TcpListener, connector: Connector, wanted: EngineConnectParams) {
+async fn accept(listener: TcpListener, connector: Connector, wanted: ReplicationConnectParams) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -71,7 +71,7 @@ async fn accept(listener: TcpListener, connector: Connector, wanted: EngineConne
 
 impl Connector {
     /// Forwards a connection to the `wanted` server. If that is unreachable, the client sees a reset and tries another.
-    async fn forward(self, socket: TcpStream, wanted: EngineConnectParams) {
+    async fn forward(self, socket: TcpStream, wanted: ReplicationConnectParams) {
         let socket = LocalSocket::new(socket);
         let location = self.plan.borrow().location(wanted.server);
         match location {
@@ -96,10 +96,10 @@ impl Connector {
     /// Records the result of opening a tunnel. Only failures that need an operator become problems.
     fn record_result(
         &self,
-        wanted: EngineConnectParams,
+        wanted: ReplicationConnectParams,
         opened: Result<Tunnel, CallFailure>,
     ) -> Option<Tunnel> {
-        let EngineConnectParams { server, port } = wanted;
+        let ReplicationConnectParams { server, port } = wanted;
         let problem = match &opened {
             Ok(_) => {
                 self.here.set_reached(wanted);
@@ -113,7 +113,7 @@ impl Connector {
                 Some(format!("{name}, which keeps job replicas, cannot be reached: {}", fault.message))
             }
             Err(failure) => {
-                let for_clients = port == EnginePort::Clients;
+                let for_clients = port == ReplicationPort::Clients;
                 tracing::debug!(%failure, server, for_clients, "cannot reach a job replication server");
                 None
             }

@@ -9,7 +9,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use lineside_jobs::ServerPorts;
 use lineside_mesh::{Incoming, Served};
-use lineside_wire::{EngineConnectParams, EnginePort, Fault, FaultCode, NodeId, decode_part};
+use lineside_wire::{Fault, FaultCode, NodeId, ReplicationConnectParams, ReplicationPort, decode_part};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -67,10 +67,10 @@ pub(crate) enum Port {
 }
 
 impl Subject {
-    pub(super) const fn connection(wanted: EngineConnectParams) -> Self {
+    pub(super) const fn connection(wanted: ReplicationConnectParams) -> Self {
         let port = match wanted.port {
-            EnginePort::Clients => Port::Clients,
-            EnginePort::Routes => Port::Routes,
+            ReplicationPort::Clients => Port::Clients,
+            ReplicationPort::Routes => Port::Routes,
         };
         Self::Connection(wanted.server, port)
     }
@@ -106,12 +106,12 @@ impl LocalServer {
     }
 
     /// Clears the problems that a successful connection resolves. A gateway needs to reach only one server.
-    pub(super) fn set_reached(&self, wanted: EngineConnectParams) {
+    pub(super) fn set_reached(&self, wanted: ReplicationConnectParams) {
         let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
         let is_for_clients = |subject: &Subject| matches!(subject, Subject::Connection(_, Port::Clients));
         problems.retain(|subject, _| match wanted.port {
-            EnginePort::Clients => !is_for_clients(subject),
-            EnginePort::Routes => *subject != Subject::connection(wanted),
+            ReplicationPort::Clients => !is_for_clients(subject),
+            ReplicationPort::Routes => *subject != Subject::connection(wanted),
         });
     }
 
@@ -151,9 +151,9 @@ impl LocalServer {
     /// The server is not running, or has another number. The fault is meant for the calling member.
     pub(super) async fn connect(
         &self,
-        wanted: EngineConnectParams,
+        wanted: ReplicationConnectParams,
     ) -> Result<(LocalSocket, OwnedSemaphorePermit), Fault> {
-        let EngineConnectParams { server, port } = wanted;
+        let ReplicationConnectParams { server, port } = wanted;
         let not_running = |why: &str| {
             let text = format!("this member does not run job replication server {server}: {why}");
             Fault::new(FaultCode::Unreachable, text).retry_after_ms(500)
@@ -167,8 +167,8 @@ impl LocalServer {
             Fault::new(FaultCode::Busy, text).retry_after_ms(500)
         })?;
         let port = match port {
-            EnginePort::Clients => ports.clients,
-            EnginePort::Routes => ports.routes,
+            ReplicationPort::Clients => ports.clients,
+            ReplicationPort::Routes => ports.routes,
         };
         let socket = LocalSocket::connect(port).await.map_err(|error| not_running(&error.to_string()))?;
         Ok((socket, permit))
@@ -176,10 +176,10 @@ impl LocalServer {
 
     /// Rejects route connections from members outside the plan. A member that was replaced while it was off still runs
     /// a server with the same number and stale data, which must not join the others.
-    fn admit(&self, caller: NodeId, wanted: EngineConnectParams) -> Result<(), Fault> {
+    fn admit(&self, caller: NodeId, wanted: ReplicationConnectParams) -> Result<(), Fault> {
         let serving = self.serving.load();
         let is_unknown = serving.as_ref().is_some_and(|serving| !serving.others.contains(&caller));
-        if wanted.port == EnginePort::Clients || !is_unknown {
+        if wanted.port == ReplicationPort::Clients || !is_unknown {
             return Ok(());
         }
         Err(settings_mismatch())

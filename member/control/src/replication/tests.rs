@@ -6,7 +6,7 @@ use lineside_certs::{Authority, Identity, Subject};
 use lineside_jobs::ServerPorts;
 use lineside_mesh::{Destination, Incoming, Mesh, MeshConfig, Served, Service, testing::TestPresence};
 use lineside_testing::{PATIENCE, eventually};
-use lineside_wire::{EngineConnectParams, EnginePort, Fault, FaultCode, Role, method, wall_clock};
+use lineside_wire::{Fault, FaultCode, ReplicationConnectParams, ReplicationPort, Role, method, wall_clock};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -70,10 +70,14 @@ impl Member {
     }
 
     /// Opens a forwarder to server 1 at `location`.
-    async fn forwarder(&self, location: Location, port: EnginePort) -> (Forwarder, watch::Sender<Arc<Plan>>) {
+    async fn forwarder(
+        &self,
+        location: Location,
+        port: ReplicationPort,
+    ) -> (Forwarder, watch::Sender<Arc<Plan>>) {
         let (plans, plan) = watch::channel(Arc::new(plan(location)));
         let connector = Connector { mesh: self.mesh.clone(), plan, here: Arc::clone(&self.here) };
-        (Forwarder::open(&connector, EngineConnectParams { server: 1, port }).await.unwrap(), plans)
+        (Forwarder::open(&connector, ReplicationConnectParams { server: 1, port }).await.unwrap(), plans)
     }
 }
 
@@ -129,7 +133,7 @@ async fn a_port_leads_to_the_server_wherever_it_is() {
     let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
     let [press, weld] = ["press", "weld"].map(|name| Member::start(&authority, home.path(), name, true));
     let mut tasks = JoinSet::new();
-    let (forwarder, plans) = weld.forwarder(Location::Remote(press.at), EnginePort::Clients).await;
+    let (forwarder, plans) = weld.forwarder(Location::Remote(press.at), ReplicationPort::Clients).await;
     assert!(round_trip(forwarder.port, "too early").await.is_err(), "a reset, not an end");
     press.serve(2, server(&mut tasks).await);
     assert!(round_trip(forwarder.port, "another number").await.is_err());
@@ -153,7 +157,7 @@ async fn the_server_of_a_member_that_was_replaced_does_not_reach_the_others() {
     let mut tasks = JoinSet::new();
     let ports = server(&mut tasks).await;
     press.serve(1, ports);
-    let (forwarder, _plans) = weld.forwarder(Location::Remote(press.at), EnginePort::Routes).await;
+    let (forwarder, _plans) = weld.forwarder(Location::Remote(press.at), ReplicationPort::Routes).await;
     assert!(round_trip(forwarder.port, "a vote").await.is_err());
     assert!(weld.problem().is_some_and(|problem| problem.contains("lineside jobs engine add")));
     press.here.set(Some(ServerInfo { number: 1, ports: Some(ports), others: vec![weld.at.node] }));
@@ -166,7 +170,7 @@ async fn a_member_without_the_method_is_a_problem_until_it_is_upgraded() {
     let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
     let old = Member::start(&authority, home.path(), "press", false);
     let weld = Member::start(&authority, home.path(), "weld", true);
-    let (forwarder, plans) = weld.forwarder(Location::Remote(old.at), EnginePort::Clients).await;
+    let (forwarder, plans) = weld.forwarder(Location::Remote(old.at), ReplicationPort::Clients).await;
     assert!(round_trip(forwarder.port, "a job").await.is_err());
     let problem = weld.problem().expect("a person has to know");
     assert!(problem.starts_with("press, ") && problem.contains("upgrade it"), "{problem}");

@@ -9,7 +9,7 @@ use std::{
 use lineside_disk::FileWorker;
 use lineside_member_config::Config;
 use lineside_member_control::data_dir::state_directory;
-use lineside_records_quality::{Baseline, Quality, Warning};
+use lineside_records::quality::{Baseline, Quality, Warning};
 use lineside_wire::wall_clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

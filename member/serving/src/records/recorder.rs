@@ -19,7 +19,7 @@ use lineside_member_config::Config;
 use lineside_member_control::{cluster::local_member::LocalMember, data_dir::state_directory};
 use lineside_records::{Member, NewRecord, Settings, Store};
 use lineside_station::{Inspection, StationConfig};
-use lineside_wire::{Diagnostic, NodeId, RequestClient, Severity, wall_clock};
+use lineside_wire::{Diagnostic, NodeId, Severity, wall_clock};
 use prometheus_client::registry::Registry;
 use tokio::{sync::watch, time::sleep};
 

@@ -29,8 +29,7 @@ use lineside_certs::{Credentials, roles};
 use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
 use lineside_member_control::{
-    authority::https_certificate::GatewayUrl,
-    authority::{ca_worker::CaHandle, hosts, login},
+    authority::{ca_worker::CaHandle, hosts, https_certificate::GatewayUrl, login},
     cluster::{local_member::LocalMember, resources::ResourceMeter, state::ClusterState},
     cordon::OperatorRpc,
     models::{Desired, PieceServer},
@@ -39,10 +38,11 @@ use lineside_member_control::{
 };
 use lineside_mesh::{Incoming, Mesh, Served, Service};
 use lineside_node::NodeService;
-use lineside_util::text::excerpt;
 use lineside_wire::{
     CallContext, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult,
-    decode_part, gateway_method, method,
+    decode_part,
+    display::excerpt,
+    gateway_method, method,
     timing::{self, LINK_PROBE_BYTES, PingParams},
 };
 use tokio_util::task::TaskTracker;

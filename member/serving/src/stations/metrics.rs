@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use lineside_gateway::time::unix_ms;
-use lineside_records_quality::StationQuality;
+use lineside_records::quality::StationQuality;
 use lineside_station::{ErrorCode, Inspection, Observer, StationConfig, Status};
 use lineside_wire::wall_clock;
 use prometheus_client::{

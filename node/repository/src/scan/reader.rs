@@ -5,7 +5,7 @@
 
 use std::io::{self, Read};
 
-use lineside_util::varint;
+use lineside_wire::varint;
 
 use crate::digest::Sha256;
 

@@ -13,8 +13,7 @@ use lineside_disk::{
     text::{self, NotText},
     toml_hint::with_hint,
 };
-use lineside_util::{spelling, text::printable};
-use lineside_wire::ModelName;
+use lineside_wire::{ModelName, display::printable, spelling};
 use serde::Deserialize as _;
 use toml::{
     Spanned,

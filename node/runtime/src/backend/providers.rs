@@ -10,7 +10,7 @@ use std::{
 };
 
 use lineside_node_repository::settings::{Execution, Precision};
-use lineside_util::spelling;
+use lineside_wire::spelling;
 use ort::{
     ep::{self, ArbitrarilyConfigurableExecutionProvider, ExecutionProvider, ExecutionProviderDispatch},
     session::builder::SessionBuilder,

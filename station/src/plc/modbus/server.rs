@@ -17,13 +17,13 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use lineside_station_machine::{Input, PlcSignals};
 use tracing::Instrument;
 
 use super::frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation, is_write};
 use crate::{
     config::ModbusServerConfig,
     driver::Request,
+    machine::{Input, PlcSignals},
     plc::Link,
     registers::{RECIPE, REGISTERS_MAX, RESULT, Write},
 };

@@ -24,7 +24,7 @@ use std::{
 
 use anyhow::Context as _;
 use lineside_client::Client;
-use lineside_util::backoff;
+use lineside_wire::backoff;
 use tokio::{
     sync::Notify,
     task::JoinSet,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use lineside_node::{Opening, Sha256};
 use lineside_records::{Filter, PAGE_RECORDS_MAX, Record, Verdict};
-use lineside_teach_engine::{
+use lineside_teach_driver::{
     replay::{Order, Pair, Replay, Setup, as_inspected, taught_images, with_heatmap},
     runner::Runner,
 };

@@ -11,7 +11,7 @@ use lineside_client::Client;
 use lineside_distribution::{Manifest, inherited};
 use lineside_member::Inheritance;
 use lineside_node::{LegacyModels, LocalVersion, check_version, local_version, repository_versions};
-use lineside_teach_engine::runner::Side;
+use lineside_teach_driver::runner::Side;
 use lineside_wire::{MemberRow, ModelName, ModelVersion};
 use tokio::time::{Instant, sleep};
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use lineside_teach_engine::{comparison::Report, runner::Run};
+use lineside_teach_driver::{comparison::Report, runner::Run};
 
 use crate::{
     exit::Exit,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lineside_client::Client;
 use lineside_node::{Opening, Sha256};
 use lineside_records::{Filter, Record, Verdict};
-use lineside_teach_engine::{comparison::Report, store::Store, teaching::Taught};
+use lineside_teach_driver::{comparison::Report, store::Store, teaching::Taught};
 use lineside_wire::{MemberRow, ModelInfo, ModelName, ModelVersion, method};
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use futures_util::StreamExt as _;
 use lineside_records::{Filter, Record, Verdict};
 use lineside_teach::{Example, IMAGES_MAX, Label, Origin};
-use lineside_teach_engine::store::Store;
+use lineside_teach_driver::store::Store;
 use lineside_wire::ModelName;
 
 use super::{Inputs, TeachArgs};

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use lineside_client::Client;
 use lineside_teach::Earlier;
-use lineside_teach_engine::serving::{REPORT_JSON, Serving, read_report};
+use lineside_teach_driver::serving::{REPORT_JSON, Serving, read_report};
 use lineside_wire::{ModelName, TaskInfo};
 
 use super::super::push::inherit;

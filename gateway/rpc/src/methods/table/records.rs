@@ -1,11 +1,10 @@
 //! The rows of the methods about inspection records.
 
 use lineside_gateway_core::admission::auth::Permission;
-use lineside_gateway_records::Call;
 use lineside_wire::{Fault, gateway_method};
 
 use super::{JSON, Method, MethodSpec, Param, needed, optional, row};
-use crate::methods::Params;
+use crate::{methods::Params, records::Call};
 
 /// A method for inspection records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
