@@ -86,6 +86,13 @@
 //!   only one process may use an identity at a time, and a CA cannot make changes.
 //!
 //! **Invariant:** this crate opens no socket and loads no model.
+//!
+//! # Files
+//!
+//! - An API key's own limit: its format, its revisions, its limiter: `common/wire/src/key_limit.rs`,
+//!   `trust/key_limits.rs`, `gateway/core/src/admission/auth/ring.rs`.
+//! - A method between members: `common/wire/src/calls.rs`, `roles.rs`, `member/serving/src/rpc/service.rs`.
+//! - Joining, renewal, revocation: `authority/`, `mesh/trust/src/`.
 
 mod access_role;
 mod api_key;

@@ -34,6 +34,11 @@
 //! - `image`: `Input::pixels`, from the `image` crate.
 //! - `ndarray`: `InferRequest::input_array` and `Output::to_array`.
 //!
+//! # Stability
+//!
+//! Later releases keep what this page, README, the Rust guide and the examples show, with the types in those signatures.
+//! Other items may change, and the other `lineside-*` crates are internal.
+//!
 //! # Failover
 //!
 //! The client balances its calls over all gateways by least connections, and ejects outliers. Without a gateway it

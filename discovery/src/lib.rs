@@ -89,6 +89,10 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Files
+//!
+//! - Failure detection: `gossip.rs`.
 
 mod announcements;
 mod carrier;

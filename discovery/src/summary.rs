@@ -460,7 +460,7 @@ mod tests {
 
     #[test]
     fn the_layout_is_the_one_that_is_written_down() {
-        // docs/PROTOCOL.md, 11: other programs read these bytes.
+        // docs/internals/member-protocol.md specifies these bytes.
         let summary = MemberSummary {
             draining: true,
             cordoned: false,

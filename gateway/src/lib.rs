@@ -11,6 +11,10 @@
 //! Each name in the middle is a crate in a subdirectory of this one. `origin` blocks cross-origin web pages, `openapi`
 //! describes the routes, and `web_ui` serves the web UI's files. This crate re-exports what a member needs from the
 //! others.
+//!
+//! # Files
+//!
+//! - Handing a virtual IP over: `accept/handover.rs`, for the check in `cli/src/commands/config/keepalived.rs`.
 
 mod accept;
 mod conn_guard;

@@ -17,6 +17,11 @@
 //! | A notification is retried until acknowledged | It is stored in the same transaction as the change it reports |
 //! | With replication, a job survives the loss of its machine | It is replicated before [`JobStore::submit`] returns |
 //! | No failure is silent | Every attempt's error is kept with the job until it is deleted |
+//!
+//! # Files
+//!
+//! - Which job starts next: `runner/scheduler.rs`, then `sqlite/table/fair_queue.rs`.
+//! - Takeover of a lost machine's jobs: `replication/rules.rs`.
 
 #![cfg_attr(
     not(feature = "replication"),

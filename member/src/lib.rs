@@ -39,6 +39,10 @@
 //! `lifecycle::bootstrap` establishes the member's identity, `lifecycle::start` lists the components in startup order,
 //! and `lifecycle::background` lists the background tasks. `lifecycle::stop` reverses that order: it rejects new work,
 //! drains running calls, leaves the cluster, and closes the sockets.
+//!
+//! # Files
+//!
+//! - Start and shutdown: `lifecycle/start.rs`, `lifecycle/stop.rs`.
 
 pub(crate) mod health;
 pub(crate) mod problems;

@@ -48,6 +48,11 @@
 //! - **Read-copy-update.** A call finds its connection without locking the table.
 //!
 //! The `config` module holds the main limits and timeouts, with their reasons.
+//!
+//! # Files
+//!
+//! - The order on a link, and what it rejects; the pace of incoming models: `link/queue.rs`; `link/pacer.rs`.
+//! - Direct, inbound or relayed; what a hub allows: `path.rs`; `path/relay.rs`.
 
 mod address;
 mod address_book;

@@ -81,6 +81,15 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Files
+//!
+//! - Admission on the node: `queue/limit.rs`.
+//! - Batches and their order: `batcher.rs`.
+//! - Whether a file is still being written: `loader/open_files.rs`.
+//! - Which files a session opens; where their snapshot goes: `opening/private_files.rs`;
+//!   `node/runtime/src/snapshot.rs`.
+//! - Promotion or rollback of a canary: `rollout/decision.rs`, `rollout/nok_share.rs`.
 
 mod batcher;
 mod cache;

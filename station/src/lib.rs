@@ -8,6 +8,18 @@
 //!
 //! `lineside-station-machine` makes every decision. This crate knows no gateway and no member: the model is behind an
 //! [`Inspector`], and whoever keeps results is an [`Observer`].
+//!
+//! # Files
+//!
+//! - Edges, the deadline, late verdicts: `machine/state.rs`.
+//! - The p99 against the deadline: `headroom.rs`.
+//! - Which prediction passes a part: `common/wire/src/summary.rs`, `machine/outcome.rs`.
+//! - A recipe, its region and its threshold: `config/recipe.rs`, `member/serving/src/stations/recipe_result.rs`.
+//! - Which member is active, and what it offers the PLC: `machine/role.rs`, `pair.rs`, and the redundant programs in
+//!   `deploy/plc`.
+//! - The register map, and the order of its writes: `registers.rs`.
+//! - Whether a client may write its registers: `plc/guard.rs`; across members,
+//!   `member/serving/src/stations/overlaps.rs`.
 
 mod cadence;
 mod config;

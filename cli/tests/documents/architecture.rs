@@ -7,7 +7,7 @@ use std::{
 
 use super::pages;
 
-/// The direct dependencies of each crate, by folder.
+/// The direct dependencies of each crate or folder.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 fn manifests() -> Graph {
@@ -27,13 +27,30 @@ fn manifests() -> Graph {
     folders.values().chain(&["cli"]).map(|folder| ((*folder).to_owned(), dependencies(folder))).collect()
 }
 
+/// Joins the crates of each top-level folder.
+fn folders() -> Graph {
+    let top = |folder: &String| folder.split('/').next().expect("a folder").to_owned();
+    let mut graph = Graph::new();
+    for (from, direct) in &manifests() {
+        graph.entry(top(from)).or_default().extend(direct.iter().map(top).filter(|to| *to != top(from)));
+    }
+    graph
+}
+
 fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
-    graph[from].iter().flat_map(|next| reachable(graph, next).into_iter().chain([next.clone()])).collect()
+    let (mut found, mut open) = (BTreeSet::new(), Vec::from_iter(&graph[from]));
+    while let Some(next) = open.pop() {
+        if found.insert(next.clone()) {
+            open.extend(&graph[next]);
+        }
+    }
+    assert!(!found.contains(from), "{from} depends on itself, through some of {found:?}");
+    found
 }
 
 #[test]
-fn picture_is_the_crate_graph() {
-    let graph = manifests();
+fn picture_is_the_graph_of_folders() {
+ let graph = folders();
     let mut expected = BTreeSet::new();
     for (folder, direct) in &graph {
         let indirect: BTreeSet<_> = direct.iter().flat_map(|next| reachable(&graph, next)).collect();
@@ -49,19 +66,27 @@ fn picture_is_the_crate_graph() {
             }
         }
     }
-    assert!(expected.len() > 20, "the manifests were not read: {expected:?}");
+    assert!(expected.len() > 10, "the manifests were not read: {expected:?}");
     assert_eq!(drawn.symmetric_difference(&expected).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
 fn named_paths_exist() {
-    let page = pages::read("ARCHITECTURE.md");
-    let quoted = page
-        .lines()
-        .filter(|line| !line.starts_with("```"))
-        .flat_map(|line| line.split('`').skip(1).step_by(2));
-    let paths: Vec<_> = quoted.filter(|text| text.contains('/')).collect();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    assert!(paths.len() > 50, "{paths:?}");
-    assert_eq!(paths.into_iter().filter(|path| !root.join(path).exists()).collect::<Vec<_>>(), [""; 0]);
+    let mut texts = Vec::from(["ARCHITECTURE.md", "docs/internals/extending.md"].map(|page| (String::new(), pages::read(page))));
+    for folder in manifests().into_keys().filter(|folder| folder != "cli") {
+        let source = pages::read(&format!("{folder}/src/lib.rs"));
+        let files = source.lines().skip_while(|line| *line != "//! # Files").take_while(|line| line.starts_with("//!"));
+        texts.push((format!("{folder}/src"), Vec::from_iter(files).join("\n")));
+    }
+    let (root, mut count) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), 0);
+    for (folder, text) in &texts {
+        let lines = text.lines().filter(|line| !line.starts_with("```"));
+        let quoted = lines.flat_map(|line| line.split('`').skip(1).step_by(2));
+        for path in quoted.filter(|text| text.ends_with(".rs") || text.contains('/') && !text.starts_with('/')) {
+            let is_there = [root.join(folder).join(path), root.join(path)].iter().any(|path| path.exists());
+            assert!(is_there || path == "lib.rs", "{folder}: {path}");
+            count += 1;
+        }
+    }
+    assert!(count > 100, "{count}");
 }

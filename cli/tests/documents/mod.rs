@@ -19,7 +19,7 @@ const COLUMNS_MAX: usize = 120;
 fn lines_fit_120_columns() {
     for Page { path, text } in pages::markdown() {
         // The protocol specification has long hex examples.
-        let is_manual = path.starts_with("docs/") && path != "docs/PROTOCOL.md";
+        let is_manual = path.starts_with("docs/") && !path.to_lowercase().ends_with("protocol.md");
         if !(is_manual || path == "README.md" || path == "CHANGELOG.md") {
             continue;
         }

@@ -17,6 +17,11 @@
 //!
 //! Apart from [text] encodings, this crate knows nothing about file contents. What differs between Unix and Windows
 //! is in the module `system`. On Windows, a mode without bits for other users becomes an ACL that names only this user.
+//!
+//! # Files
+//!
+//! - The budget of a disk; which stored images are evicted: `space.rs`; `station/records/src/growth.rs`,
+//!   `station/records/src/writer/room.rs`.
 
 pub mod cgroup;
 pub mod cpu;

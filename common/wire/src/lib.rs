@@ -10,6 +10,10 @@
 //! each 64-byte aligned, so that neither end copies or re-encodes them. `docs/PROTOCOL.md` specifies all of it.
 //!
 //! This crate depends on no socket, runtime or model.
+//!
+//! # Files
+//!
+//! - A prediction, and the doubts that stop a pass: `prediction.rs`, `doubt.rs`.
 
 mod activity;
 mod address;

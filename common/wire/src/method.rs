@@ -75,7 +75,7 @@ pub const JOBS_FORWARD: &str = "jobs.forward";
 /// Opens a tunnel to this member's job replication server: [`ReplicationConnectParams`](crate::ReplicationConnectParams) to `{}`.
 /// The stream then carries the connection's bytes.
 pub const JOBS_ENGINE_CONNECT: &str = "jobs.engine.connect";
-/// Borrows some of an upstream's daily budget from another gateway; `docs/PROTOCOL.md` has its params and result.
+/// Borrows some of an upstream's daily budget from another gateway.
 pub const BUDGET_BORROW: &str = "budget.borrow";
 /// Returns the member's [`MemberState`](crate::MemberState).
 pub const MEMBER_STATE: &str = "member.state";

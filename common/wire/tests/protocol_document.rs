@@ -1,4 +1,4 @@
-//! Checks `docs/PROTOCOL.md` against the code: every example is decoded and re-encoded, and every table is compared.
+//! Checks the protocol's pages against the code: every example is decoded and re-encoded, and every table is compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 
 use crate::samples;
 
-const DOCUMENT: &str = include_str!("../../../docs/PROTOCOL.md");
+const DOCUMENT: &str = concat!(include_str!("../../../docs/PROTOCOL.md"), include_str!("../../../docs/internals/member-protocol.md"));
 const FRAMES: &str = include_str!("samples/frames.md");
 const METHODS: &str = include_str!("../src/method.rs");
 const ROLES: &str = include_str!("../../../certs/src/roles.rs");
@@ -234,15 +234,16 @@ fn names(examples: &[Example]) -> Vec<&'static str> {
     examples.iter().map(|example| example.name).collect()
 }
 
-/// The rows of the one table whose heading begins with these three cells, without code marks.
+/// The rows of the tables whose headings begin with these three cells, without code marks.
 fn table(first: &str, second: &str, third: &str) -> Vec<Vec<String>> {
     let cells = |line: &str| -> Vec<String> {
         line.trim_matches('|').split('|').map(|cell| cell.trim().replace('`', "")).collect()
     };
     let heading = |line: &str| cells(line).get(..3) == Some(&[first.into(), second.into(), third.into()][..]);
-    let mut lines = DOCUMENT.lines().skip_while(|line| !heading(line));
-    assert!(lines.next().is_some(), "there is no table of {first}, {second}, {third}");
-    lines.skip(1).take_while(|line| line.starts_with('|')).map(cells).collect()
+    let tables = DOCUMENT.split("\n\n").filter(|table| table.lines().next().is_some_and(heading));
+    let rows = Vec::from_iter(tables.flat_map(|table| table.lines().skip(2).map(cells)));
+    assert!(!rows.is_empty(), "there is no table of {first}, {second}, {third}");
+    rows
 }
 
 /// The text constants of a source file: name and value.

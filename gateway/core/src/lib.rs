@@ -16,6 +16,26 @@
 //! three quarters of its permits are in use.
 //!
 //! **Invariant:** this crate knows no protocol's request or response, no ONNX and no gossip.
+//!
+//! # Files
+//!
+//! - Endpoint, with its permission, metrics label and OpenAPI text: a row in `endpoints/`, an arm in
+//!   `gateway/src/router.rs`.
+//! - Who calls, and what it may do: `admission/auth.rs`.
+//! - Who needs no key, and who owns what is stored: `admission/auth/keyless.rs`, `admission/auth/owner.rs`.
+//! - Rate limits, and their exchange between gateways: `admission/limit.rs`, `admission/limit/exchange.rs`.
+//! - Everything between a protocol and the cluster: `inference.rs`.
+//! - A large request in chunks: `chunks.rs`; which models allow it, `node/src/opening/chunks.rs`.
+//! - Stored responses: whose they are, and which is evicted: `turns.rs`.
+//! - What is forwarded during its upload; whether the real call can use that: `inference/streaming.rs`;
+//!   `mesh/balancer/src/head_start.rs`.
+//! - The edge first, then the targets: `inference/routed.rs`.
+//! - Which target follows which failure: `routing/fallback.rs`.
+//! - Local-only callers, hops: `admission/egress.rs`.
+//! - Unsure predictions: `routing/escalation.rs`, `gateway/upstream/src/unsure.rs`, `node/tasks/src/report.rs`.
+//! - Line priority: who grants it, its mark on the wire, and where other work pauses: `inference.rs`,
+//!   `common/wire/src/line.rs`, `node/runtime/src/line.rs`.
+//! - Where every prediction is seen: `inference/observed.rs`, `member/serving/src/stations/observer.rs`.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 

@@ -7,6 +7,10 @@
 //!
 //! A job is a stored request, and its result is the stored response, so every inference route can also run
 //! asynchronously. Jobs have their own thread and connections, and start only while the cluster has spare capacity.
+//!
+//! # Files
+//!
+//! - Get, list, cancel, from any protocol or gateway: `request.rs`, `service.rs`.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 

@@ -3,6 +3,11 @@
 //! [`jsonrpc`] is the pure envelope, and `discover` describes the methods. The web UI is one of their clients: [`feed`]
 //! builds its updates, [`manage`] has the methods for operators, and [`commissioning`] those for engineers.
 //! [`services`] joins the core with the layers above it: jobs, [`stations`] and the feed.
+//!
+//! # Files
+//!
+//! - JSON-RPC method, on all three wires: a row in `methods/table.rs`.
+//! - The web UI: `gateway/web/`, fed by `feed.rs`.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 

@@ -8,6 +8,10 @@
 //!
 //! **Invariant:** a URL comes from the settings only, and the only key that is sent is the upstream's own. No error holds
 //! either.
+//!
+//! # Files
+//!
+//! - Whether a response can stand in: `conform.rs`.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 

@@ -30,6 +30,10 @@
 //! 4. A section in `docs/guides/other-brokers.md` with an example that can be copied.
 //!
 //! This crate knows no HTTP connection and no model: a job is a stored request for one of the gateway's routes.
+//!
+//! # Files
+//!
+//! - When a broker's message is acknowledged: `session/consume.rs`.
 
 #![cfg_attr(
     not(all(feature = "kafka", feature = "mqtt", feature = "rabbitmq", feature = "redis")),

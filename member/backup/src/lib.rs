@@ -13,6 +13,10 @@
 //!
 //! Every call blocks, possibly on a hung mount: run it in a process of its own, under [`watch`]. This crate knows no
 //! socket and no settings, and gives a restored directory no new identity.
+//!
+//! # Files
+//!
+//! - What a backup takes; its schedule, and a restore: a row in `layout.rs`; `member/src/backup/`.
 
 mod capture;
 mod create;

@@ -9,6 +9,10 @@
 //!
 //! Members take settings and camera orders from administrators alone, so `stations` works only on a CA host.
 //! `plan` and `review` are pure.
+//!
+//! # Files
+//!
+//! - What a draft changes, and the steps that apply it: `plan.rs`, `review.rs`, `recipes.rs`.
 
 mod child;
 mod images;

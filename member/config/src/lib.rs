@@ -3,6 +3,13 @@
 //! Every setting is one row of `keys::KEYS`, with its name, allowed values and description. The sample file, `config
 //! show`, the error messages and the documentation test are all derived from that table. Arrays of tables (`brokers`,
 //! `upstreams`, `routes`, `stations`) have their own rows, which `tables` reads.
+//!
+//! # Files
+//!
+//! - A station's history: `stations/history.rs`.
+//! - What an engineer may push, and who signs it: `stations/draft.rs`, `member/commissioning/src/stations.rs`.
+//! - A setting: a row in `keys.rs`, or of a table in `tables.rs`.
+//! - Pushed settings: `revisions.rs`, `member/control/src/pushed_settings/`.
 
 #![expect(missing_docs, reason = "some items are public for `lineside-member` only")]
 

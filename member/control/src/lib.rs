@@ -10,6 +10,13 @@
 //! | [`cordon`] | Cordon and drain |
 //!
 //! **Invariant:** a request reads only snapshots here, so this crate is optimised for size.
+//!
+//! # Files
+//!
+//! - That no withdrawn version responds, also after a start or a stall: `models/desired.rs`; the choice of a node,
+//!   `mesh/balancer/src/balancer/choose.rs`.
+//! - The replay of known bad parts: `models/known_bad.rs`; the rule, `station/teach/driver/src/comparison.rs`.
+//! - Whether a model is unavailable or unknown: `cluster/known_models.rs`.
 
 #![expect(missing_docs, reason = "items are public for the member's other crates only")]
 

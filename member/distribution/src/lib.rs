@@ -14,6 +14,12 @@
 //! are pure. [`Store`] blocks, and is called on separate threads.
 //!
 //! This crate knows no socket, no HTTP and no ONNX Runtime.
+//!
+//! # Files
+//!
+//! - Desired state and its merge: `desired.rs`.
+//! - Which version serves, and each version's state: `common/wire/src/versions.rs`; failed ones, `desired/outcomes.rs`.
+//! - What a node fetches, serves or deletes: `plan.rs`, carried out by `member/control/src/models/`.
 
 mod canary;
 mod commands;

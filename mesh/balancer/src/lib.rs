@@ -73,6 +73,12 @@
 //!
 //! **Invariant:** this crate depends on no model format, HTTP or gossip protocol. Its only view of the cluster is the
 //! member list.
+//!
+//! # Files
+//!
+//! - Which node: `balancer/choose.rs`, by the times of `balancer/score.rs`.
+//! - When an avoided node is measured again; ejection: `balancer/probes.rs`; `balancer/outcomes.rs` and `outlier.rs`.
+//! - Retry, stall, hedge: `failover.rs`, by the fault's `executed` in `common/wire/src/fault.rs`.
 
 mod alarm;
 mod attempt_record;

@@ -8,6 +8,12 @@
 //!
 //! - Clock skew is measured from the median of the members' clocks, but only if a majority is close to that median.
 //! - A certificate's renewal is overdue relative to the longest remaining validity in the cluster.
+//!
+//! # Files
+//!
+//! - Problems in `status`, the web UI and metrics: `lib.rs`, `member/src/health/`.
+//! - What will run out or expire: `capacity.rs`, `expiry.rs`.
+//! - What the loss of a machine would cost: `redundancy.rs`.
 
 pub mod capacity;
 pub mod expiry;

@@ -35,6 +35,10 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Files
+//!
+//! - Generation: template, sampling, slots: ``, decoded in `node/runtime/src/backend/decoder.rs`.
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 

@@ -10,6 +10,10 @@
 //!
 //! **Invariants:** the result does not depend on the order in which calls complete. What was left out, skipped or
 //! unsure never counts towards OK. A request's parameters change only what is listed.
+//!
+//! # Files
+//!
+//! - A pipeline: what runs next; its steps in their queues: `run.rs`; `node/src/pipeline/execution.rs`.
 
 mod bind;
 mod definition;

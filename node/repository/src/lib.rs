@@ -32,6 +32,11 @@
 //! **Invariants:** no link leads out of the repository, and no external weights file is outside its model's own
 //! directory. Nothing here runs a model or loads a library. This crate knows no task kind: it receives their settings
 //! sections as a [`TaskSchema`].
+//!
+//! # Files
+//!
+//! - `model.toml`, `config.pbtxt`: `settings/`.
+//! - Which files are rejected: `scan.rs`, step by step in `node/src/opening.rs`.
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 

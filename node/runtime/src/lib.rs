@@ -11,6 +11,10 @@
 //!
 //! **Invariants:** only `backend` uses `ort`. It has all the `unsafe` code of this crate, in `allocator`, `strings` and
 //! `decoder/kv_cache`. The library is loaded at run time, once per process. This crate knows no request, queue or task.
+//!
+//! # Files
+//!
+//! - The memory budget of runs, and the priority of their threads: `run_budget.rs`, `priority.rs`.
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 

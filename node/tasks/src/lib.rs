@@ -24,6 +24,12 @@
 //! **Invariants:** only `predict/image.rs` names `image`, only `predict/container.rs` names `tiff`, only `predict/jpeg.rs`
 //! names `zune_jpeg`, only `predict/simd.rs` names `fearless_simd`, only `text/tokenizer.rs` names `tokenizers`. No other
 //! crate of the node names a task kind. A task reaches its model through a [`Session`] alone, and knows no queue or network.
+//!
+//! # Files
+//!
+//! - The image check: `predict/measure.rs`, `common/wire/src/image_check.rs`; for a route's targets,
+//!   `gateway/core/src/routing/image_check.rs`.
+//! - The task that these files ask for, or its rejection: `implied.rs`.
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 

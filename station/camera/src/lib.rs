@@ -9,6 +9,10 @@
 //! Both members of a station with a standby read a network camera. They take turns at a GigE camera (`takeover`).
 //!
 //! **Invariant:** no image is decoded here, and no error, log line or `Debug` text has a password.
+//!
+//! # Files
+//!
+//! - Which image is fresh, frozen or from a buffer: `feed.rs`, `pace.rs`.
 
 mod camera;
 mod config;

@@ -8,6 +8,11 @@
 //! full disk, new images replace old ones. `docs/internals/records.md` describes the format.
 //!
 //! This crate knows no gateway, no station and no other member.
+//!
+//! # Files
+//!
+//! - Which image is kept, or dropped: `sampler.rs`, `queue.rs`, `buffer.rs`.
+//! - A NOK jump, drifting images, a silent station: `quality/rise.rs`, `quality/drift.rs`, `quality/silence.rs`.
 
 mod buffer;
 mod database;
