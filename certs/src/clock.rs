@@ -31,7 +31,7 @@ use crate::{
 const FILE: &str = "clock";
 
 /// The tolerated clock skew. Routine clock adjustments and the rounding to seconds stay below it.
-pub const CLOCK_SLACK: Duration = Duration::from_secs(60);
+pub(crate) const CLOCK_SLACK: Duration = Duration::from_secs(60);
 
 /// A wall clock with a lower bound, its *floor*. Cheap to clone and to read: neither takes a lock or does I/O.
 #[derive(Clone, Debug)]

@@ -134,7 +134,7 @@ pub use authority::{
     JoinRefusal, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
     TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
 };
-pub use clock::{CLOCK_SLACK, Clock};
+pub use clock::Clock;
 pub use credentials::Credentials;
 pub use crypto::{provider, web_provider};
 pub use csr::{CsrError, key_of_request};
@@ -148,10 +148,7 @@ pub use peer::{PeerIdentity, peer_identity};
 pub use refusal::Refusal;
 pub use renewal::{Alarm, Renewal};
 pub use renewal_proof::RENEW_EXPORTER_LABEL;
-pub use request::{
-    CertificateRequest, EnrolError, REQUEST_FILE, REQUEST_KEY_FILE, enrolled_from_pem, enrolled_to_pem,
-    request_from_pem,
-};
+pub use request::{CertificateRequest, EnrolError, enrolled_from_pem, enrolled_to_pem, request_from_pem};
 pub use settings::{InvalidRevision, revisions_digest};
 pub use show::CertificateSummary;
 pub use tls::{
@@ -160,8 +157,7 @@ pub use tls::{
     system_roots, web_client_verifier,
 };
 pub use token::{
-    InvalidToken, InvalidTokenId, JOIN_EXPORTER_LABEL, TOKEN_ADDRESSES_MAX, TOKEN_BYTES_MAX, TOKEN_PORT,
-    Token, TokenId,
+    InvalidToken, InvalidTokenId, JOIN_EXPORTER_LABEL, TOKEN_ADDRESSES_MAX, TOKEN_BYTES_MAX, Token, TokenId,
 };
 pub use trust::{Trust, TrustDecision, TrustError};
 pub use web_certificate::WebCertificate;

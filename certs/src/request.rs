@@ -22,9 +22,9 @@ use crate::{
 };
 
 /// The name of the file with the private key of a pending request.
-pub const REQUEST_KEY_FILE: &str = "request.key";
+pub(crate) const REQUEST_KEY_FILE: &str = "request.key";
 /// The name of the file with a pending request, which is taken to the CA.
-pub const REQUEST_FILE: &str = "request.pem";
+pub(crate) const REQUEST_FILE: &str = "request.pem";
 
 /// A new private key and its certificate signing request (PKCS #10).
 pub struct CertificateRequest {

@@ -22,7 +22,7 @@ use crate::x509::sha256;
 pub const TOKEN_ADDRESSES_MAX: usize = 8;
 
 /// The default port of a token's addresses, which is the port that members listen on.
-pub const TOKEN_PORT: u16 = 7443;
+pub(crate) const TOKEN_PORT: u16 = 7443;
 
 /// The maximum length of a token, in bytes: the fields before the `@`, and eight addresses of maximum length.
 pub const TOKEN_BYTES_MAX: usize = 84 + TOKEN_ADDRESSES_MAX * (address::HOST_BYTES_MAX + ":65535,".len());

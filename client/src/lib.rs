@@ -36,8 +36,8 @@
 //!
 //! # Stability
 //!
-//! Later releases keep what this page, README, the Rust guide and the examples show, with the types in those signatures.
-//! Other items may change, and the other `lineside-*` crates are internal.
+//! Later releases keep what this page, README, the Rust guide and the examples show, with the types in those
+//! signatures. Other items may change, and the other `lineside-*` crates are internal.
 //!
 //! # Failover
 //!

@@ -66,7 +66,7 @@ impl Pace {
 
     /// Returns the suspicion timeout that a healthy member applies.
     #[must_use]
-    pub fn down_after(self) -> Duration {
+    pub(crate) fn down_after(self) -> Duration {
         self.interval.saturating_mul(u32::from(self.retries.get()))
     }
 

@@ -56,7 +56,7 @@ pub(crate) struct MemberSummary {
     pub(crate) digest: u64,
     /// The member's latest trust list. Peers with an older one fetch it.
     pub(crate) trust: TrustStamp,
-    /// The [`shared_digest`]; 0 if the member shares no models .
+    /// The [`shared_digest`]; 0 if the member shares no models.
     pub(crate) shared: u64,
     /// Digest of [`MemberState::extensions`] and of the models' tasks; 0 where there are none.
     pub(crate) extensions: u64,

@@ -19,7 +19,7 @@ pub(crate) type TestCluster = crate::simulation::TestCluster<UniformFaults>;
 
 /// A network with 1 to 2 ms of latency, uniform loss and at most one partition.
 #[derive(Debug)]
-pub struct UniformFaults {
+pub(crate) struct UniformFaults {
     rng: StdRng,
     loss: f64,
     /// The machines that are cut off from the rest.

@@ -36,7 +36,7 @@ pub use lineside_gateway_core::{
         PushedModel, Sessions, Telemetry, TrustReport, management,
     },
     config::{
-        GatewayConfig, KeysMode, ModelControl, Tls,
+        AccessLogMode, GatewayConfig, KeysMode, ModelControl, Tls,
         network::{InvalidNetwork, Network},
         origins::is_origin_pattern,
     },

@@ -118,7 +118,7 @@ function secret({ key, id, name, expires }) {
   );
 }
 
-/** The limit that applies to a key.  @param {KeyLimit | null} own @param {Omit<KeyLimit, "rate"> | null} fallback */
+/** The limit that applies to a key. @param {KeyLimit | null} own @param {Omit<KeyLimit, "rate"> | null} fallback */
 function limitText(own, fallback) {
   if (own) return t.keyLimit(own.rate, number(own.burst));
   return t.gatewayLimit(fallback ? t.keyLimit(`${limitRate(fallback.per_second)}/s`, number(fallback.burst)) : t.noRateLimit);

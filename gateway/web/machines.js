@@ -94,7 +94,7 @@ function lossesOf(node) {
   return h("details", { key: "losses", class: "losses" }, h("summary", null, t.losses(losses.length)), h("ul", { class: "small", lang: "en" }, lines));
 }
 
-/**  @param {string} node */
+/** @param {string} node */
 function usageOf(node) {
   const { cpu, cores, memory, disk, share } = news.machines.find((one) => one.node === node) ?? {};
   /** @param {string} name @param {number} value @param {string} text */

@@ -72,7 +72,7 @@ function policy(path) {
   return h("div", { class: "policy" }, h("div", null, h("code", null, path.policy), lines.map((line) => h("p", { class: "small" }, line))));
 }
 
-/**  @param {string} layer @param {string} label */
+/** @param {string} layer @param {string} label */
 const rejections = (layer, label, all = 0, recent = 0) => all > 0 && h("small", null, legend([[layer, `${label}: ${t.rejectionCounts(number(all), number(recent))}`]]));
 
 /** @param {string} title @param {Hop[]} shown @param {Hop[]} all Those whose shares add up to 100 %. */

@@ -26,7 +26,7 @@ let parts = {};
  * @param {Station} station @param {PartRecord} record @param {number} [later] How many parts followed it.
  */
 export function isCounted({ counts: { ok = 0, nok = 0, errors = 0 } = {}, counts_since_ms: since, standby }, record, later = 0) {
-  // A pair's counters are the sum of two, either of which may have started anew. 
+  // A pair's counters are the sum of two, either of which may have started anew.
   const isTimeEnough = Boolean(since) && !standby;
   return record.time_ms >= (since ?? 0) && (isTimeEnough || later < ok + nok + errors);
 }

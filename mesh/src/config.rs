@@ -17,9 +17,6 @@ pub const ALPN: &[u8] = b"lineside/1";
 /// The ALPN identifier of the join protocol.
 pub const JOIN_ALPN: &[u8] = b"lineside-join/1";
 
-/// Maximum size of a gossip packet. It fits the 1,162 bytes that a datagram holds before path MTU discovery.
-pub const GOSSIP_BYTES_MAX: usize = 1100;
-
 /// Maximum pending responses per stream. Further requests are rejected as busy.
 pub(crate) const PENDING_RESPONSES_MAX: usize = 1024;
 

@@ -286,15 +286,3 @@ impl DialError {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retired_authority_of_an_old_release_is_no_revocation() {
-        let reason = "the authority that signed the certificate is trusted no longer".into();
-        let close = ApplicationClose { error_code: CloseCode::Revoked.into(), reason };
-        assert!(matches!(refusal_from_close(&close), Some(Refusal::RetiredAuthority)));
-    }
-}

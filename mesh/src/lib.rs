@@ -93,7 +93,7 @@ mod tunnel;
 
 pub use address_book::{AddressBook, FailedDial, PeerAddresses};
 pub use call::{Destination, Outbound, Reply};
-pub use config::{ALPN, GOSSIP_BYTES_MAX, JOIN_ALPN, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
+pub use config::{ALPN, JOIN_ALPN, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
 pub use enrol::{Enrolment, Fingerprint, JOIN_TIME_MAX, JoinError, RenewExpiredError, join, renew_expired};
 pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
 pub use items::{Item, joined_payloads};

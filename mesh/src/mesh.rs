@@ -475,8 +475,8 @@ impl Mesh {
         members.map(path).collect()
     }
 
-    /// Sends an unreliable gossip datagram of at most [`crate::GOSSIP_BYTES_MAX`] bytes, without waiting. If there is
-    /// no connection, a background task dials and then sends it.
+    /// Sends an unreliable gossip datagram of at most 1,100 bytes, which fits any path, without waiting. If there is no
+    /// connection, a background task dials and then sends it.
     pub fn send_gossip(&self, to: Destination, packet: Bytes) {
         if let Some(peer) = self.0.table.find_for(to) {
             return peer.send_gossip(packet);

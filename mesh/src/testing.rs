@@ -7,7 +7,7 @@ use lineside_certs::{Identity, PeerIdentity};
 use lineside_wire::{ClusterId, Greeting, MemberState, NodeId, PROTOCOL_VERSION};
 
 use crate::Presence;
-pub use crate::config::patient::{PATIENT, PATIENT_VARIABLE, set_patient};
+pub use crate::config::patient::{PATIENT_VARIABLE, set_patient};
 
 /// An event that a [`TestPresence`] receives.
 #[derive(Debug, PartialEq, Eq)]

@@ -151,8 +151,8 @@ impl StationConfig {
         self.camera_delay.unwrap_or_default()
     }
 
-    /// Why no part can pass, if an HTTP camera's delay is not stated. It is no part of [`Self::validate`], since a stored
-    /// station has to open.
+    /// Why no part can pass, if an HTTP camera's delay is not stated. It is no part of [`Self::validate`], since a
+    /// stored station has to open.
     pub fn missing_delay(&self) -> Option<&'static str> {
         (self.camera_delay.is_none() && self.camera.is_http() && !self.camera.allow_frozen).then_some(
             "`camera_delay` is missing, so an image may show the previous part: measure how old the camera's images \

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! OK is a positive statement: it takes a fresh image and a complete prediction that passes, both of this trigger and
-//! both before the deadline. This crate knows no socket, no clock, no camera and no model.
+//! both before the deadline. This module knows no socket, no clock, no camera and no model.
 
 mod outcome;
 mod pairing;
@@ -17,6 +17,7 @@ mod state;
 mod tests;
 
 pub use outcome::{ErrorCode, Finding, Outcome};
-pub use role::{Condition, Fitness, Offer, SELECTION_LASTS};
+pub(crate) use role::SELECTION_LASTS;
+pub use role::{Condition, Fitness, Offer};
 pub use signals::{PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals};
 pub use state::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Mode, Output, State, Timing};

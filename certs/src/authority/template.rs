@@ -22,8 +22,8 @@ use crate::{
 pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How far certificates are backdated to allow for clock skew. A day covers a hardware clock set to any time zone.
 ///
-/// Backdating is capped at a tenth of the lifetime, since a holder may schedule its renewal from `notBefore`. Handshakes
-/// ignore it (see `tls::validity`).
+/// Backdating is capped at a tenth of the lifetime, since a holder may schedule its renewal from `notBefore`.
+/// Handshakes ignore it (see `tls::validity`).
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// How far a CA certificate is backdated. Nothing is scheduled from its `notBefore`, and HTTPS clients would reject all
 /// that it signs if it was created while the clock was ahead.

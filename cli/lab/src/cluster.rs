@@ -229,7 +229,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// A member has exited. The error has the last lines of its log.
-    pub fn check_all_but(&mut self, broken: &BTreeSet<&str>) -> Result<(), LabError> {
+    pub(crate) fn check_all_but(&mut self, broken: &BTreeSet<&str>) -> Result<(), LabError> {
         let mut healthy = self.members.iter_mut().filter(|(start, _)| !broken.contains(start.name));
         healthy.try_for_each(|(_, process)| process.check())
     }

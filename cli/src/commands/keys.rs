@@ -17,8 +17,17 @@ use lineside_wire::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority}, connect::{ask_from_here, identity_here, members}, gateway_url};
-use crate::{config::read_time, exit::{Exit, Failure, Outcome}, member::GatewayUrl, output::{self, Format, FormatArgs, Table, WithFormat, until, utc}};
+use super::{
+    certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority},
+    connect::{ask_from_here, identity_here, members},
+    gateway_url,
+};
+use crate::{
+    config::read_time,
+    exit::{Exit, Failure, Outcome},
+    member::GatewayUrl,
+    output::{self, Format, FormatArgs, Table, WithFormat, until, utc},
+};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -50,7 +50,7 @@ fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
 
 #[test]
 fn picture_is_the_graph_of_folders() {
- let graph = folders();
+    let graph = folders();
     let mut expected = BTreeSet::new();
     for (folder, direct) in &graph {
         let indirect: BTreeSet<_> = direct.iter().flat_map(|next| reachable(&graph, next)).collect();
@@ -72,17 +72,24 @@ fn picture_is_the_graph_of_folders() {
 
 #[test]
 fn named_paths_exist() {
-    let mut texts = Vec::from(["ARCHITECTURE.md", "docs/internals/extending.md"].map(|page| (String::new(), pages::read(page))));
+    let mut texts = Vec::from(
+        ["ARCHITECTURE.md", "docs/internals/extending.md"].map(|page| (String::new(), pages::read(page))),
+    );
     for folder in manifests().into_keys().filter(|folder| folder != "cli") {
         let source = pages::read(&format!("{folder}/src/lib.rs"));
-        let files = source.lines().skip_while(|line| *line != "//! # Files").take_while(|line| line.starts_with("//!"));
+        let files = source
+            .lines()
+            .skip_while(|line| *line != "//! # Files")
+            .take_while(|line| line.starts_with("//!"));
         texts.push((format!("{folder}/src"), Vec::from_iter(files).join("\n")));
     }
     let (root, mut count) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), 0);
     for (folder, text) in &texts {
         let lines = text.lines().filter(|line| !line.starts_with("```"));
         let quoted = lines.flat_map(|line| line.split('`').skip(1).step_by(2));
-        for path in quoted.filter(|text| text.ends_with(".rs") || text.contains('/') && !text.starts_with('/')) {
+        for path in
+            quoted.filter(|text| text.ends_with(".rs") || text.contains('/') && !text.starts_with('/'))
+        {
             let is_there = [root.join(folder).join(path), root.join(path)].iter().any(|path| path.exists());
             assert!(is_there || path == "lib.rs", "{folder}: {path}");
             count += 1;

@@ -63,7 +63,7 @@ pub struct PackageFile {
 
 impl Wheel {
     /// Returns the wheel's package name in the index.
-    pub fn package_name(&self) -> &'static str {
+    pub(crate) fn package_name(&self) -> &'static str {
         self.build.unwrap_or(self.package.name)
     }
 

@@ -180,7 +180,7 @@ pub struct InferParams {
     /// one string `value:index` or `value:index:label` per element, largest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub classification: BTreeMap<String, u32>,
-    /// A hash of a gateway's client, which then has a share of its own in a full queue. With 0, the call is the caller's.
+    /// A hash of a gateway's client, which then has a share of its own in a full queue. 0 is the caller itself.
     #[serde(default, skip_serializing_if = "is_no_client")]
     pub client: u16,
     /// Confirms [`CallContext::LINE`](crate::CallContext::LINE).
@@ -308,7 +308,7 @@ pub struct MemberState {
     pub name: String,
     /// The member's role.
     pub role: Role,
-    /// The member's software version, for example `0.1.0`.
+    /// The member's software version, for example `0.7.0`.
     pub software: String,
     /// The UDP address on which the member listens for other members.
     #[serde(with = "crate::address")]

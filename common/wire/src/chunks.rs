@@ -48,15 +48,9 @@ pub fn tensor_bytes(engine: &EngineInfo) -> Option<u64> {
     engine.declared.parameters.get(TENSOR_BYTES)?.parse().ok()
 }
 
-/// Sets the value of [`independent_rows`], overriding any from the model's files.
+/// States whether the model's rows are proven or declared to be independent, overriding any value from its files.
 pub fn set_independent_rows(engine: &mut EngineInfo, are_independent: bool) {
     engine.declared.parameters.insert(INDEPENDENT_ROWS.to_owned(), are_independent.to_string());
-}
-
-/// Whether the model's rows are proven or stated to be independent.
-#[must_use]
-pub fn independent_rows(engine: &EngineInfo) -> Option<bool> {
-    engine.declared.parameters.get(INDEPENDENT_ROWS)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -72,7 +72,8 @@ pub const JOBS_WATCH: &str = "jobs.watch";
 /// Forwards a job request to the gateway that stores the job: [`JobsRequest`](crate::JobsRequest) to
 /// [`JobsAnswer`](crate::JobsAnswer).
 pub const JOBS_FORWARD: &str = "jobs.forward";
-/// Opens a tunnel to this member's job replication server: [`ReplicationConnectParams`](crate::ReplicationConnectParams) to `{}`.
+/// Opens a tunnel to this member's job replication server:
+/// [`ReplicationConnectParams`](crate::ReplicationConnectParams) to `{}`.
 /// The stream then carries the connection's bytes.
 pub const JOBS_ENGINE_CONNECT: &str = "jobs.engine.connect";
 /// Borrows some of an upstream's daily budget from another gateway.

@@ -11,7 +11,7 @@ pub const STATION_REGION_KEY: &str = "lineside.teaching.station_region";
 /// The graph metadata key for the number of bad images used to choose the threshold.
 pub const BAD_IMAGES_KEY: &str = "lineside.teaching.bad_images";
 
-/// The graph metadata key for the names of the model's checks, separated by commas. Without it, a model checks the surface.
+/// The graph metadata key for the names of the model's checks, separated by commas. The default is `surface`.
 pub const CHECKS_KEY: &str = "lineside.teaching.checks";
 
 /// The graph output with one score per check. The highest is the model's score.

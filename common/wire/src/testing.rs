@@ -41,7 +41,7 @@ pub fn model(name: &str, state: ModelState) -> ModelInfo {
 pub fn member(name: &str, models: Vec<ModelInfo>) -> MemberState {
     MemberState {
         name: name.to_owned(),
-        software: "0.1.0".to_owned(),
+        software: "0.7.0".to_owned(),
         epoch: 1,
         revision: 1,
         load: LoadReport { running: 1, queued: 2, slots: 4, limit: 0, call_us: 0 },

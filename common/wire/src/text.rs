@@ -261,7 +261,7 @@ pub struct TextModel {
     /// Whether the model supports chat messages, rather than only text completion.
     #[serde(default)]
     pub chats: bool,
-    /// Whether `response_format` and `tool_choice` are enforced.  Always `true`.
+    /// Whether `response_format` and `tool_choice` are enforced. Always `true`.
     #[serde(default)]
     pub keeps_schemas: bool,
     /// Whether the model generates tool calls in a format that the node can parse.

@@ -16,7 +16,10 @@ use serde_json::{Map, Value, json};
 
 use crate::samples;
 
-const DOCUMENT: &str = concat!(include_str!("../../../docs/PROTOCOL.md"), include_str!("../../../docs/internals/member-protocol.md"));
+const DOCUMENT: &str = concat!(
+    include_str!("../../../docs/PROTOCOL.md"),
+    include_str!("../../../docs/internals/member-protocol.md")
+);
 const FRAMES: &str = include_str!("samples/frames.md");
 const METHODS: &str = include_str!("../src/method.rs");
 const ROLES: &str = include_str!("../../../certs/src/roles.rs");

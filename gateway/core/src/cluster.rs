@@ -62,6 +62,7 @@ pub trait InferenceBackend {
     /// Runs one inference, on as many nodes as it takes within the call's deadline.
     ///
     /// Dropping the future cancels the call, so a client that disconnects frees its node.
+    ///
     /// `transit` names the caller, and receives the call's times on the network.
     fn infer<'a>(
         &'a self,

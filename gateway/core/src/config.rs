@@ -111,7 +111,7 @@ pub struct GatewayConfig {
     /// How many recent images are kept with their verdicts, for callers whose keys allow `requests.get`; 0 keeps none.
     pub recent: u32,
     /// Where a line for each request is written.
-    pub access_log: crate::telemetry::access_log::AccessLogMode,
+    pub access_log: AccessLogMode,
     /// The URL of a trace collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`.
     pub traces: Option<String>,
     /// File with further headers for the collector, such as its API key: one `Name: value` on each line.
@@ -306,16 +306,28 @@ impl GatewayConfig {
     }
 }
 
+/// Where a gateway writes a line for each request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AccessLogMode {
+    /// The access log is off.
+    #[default]
+    Off,
+    /// To `access.jsonl` in the data directory. The path is fixed, because a push could otherwise write to any file.
+    File,
+    /// To standard output.
+    Stdout,
+}
+
 /// The current settings, which a reload replaces. Each component of the gateway that has settings holds a clone.
 #[derive(Clone, Debug)]
-pub struct LiveConfig(Arc<ArcSwap<GatewayConfig>>);
+pub(crate) struct LiveConfig(Arc<ArcSwap<GatewayConfig>>);
 
 impl LiveConfig {
-    pub fn new(config: GatewayConfig) -> Self {
+    pub(crate) fn new(config: GatewayConfig) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(config)))
     }
 
-    pub fn get(&self) -> Guard<Arc<GatewayConfig>> {
+    pub(crate) fn get(&self) -> Guard<Arc<GatewayConfig>> {
         self.0.load()
     }
 

@@ -53,7 +53,7 @@ const NODE_CAPACITY: &str = "; how many requests a node takes is set by node.ses
 
 /// Appends the controlling `setting` to the message of a timeout. Other faults are unchanged.
 #[cold]
-pub fn name_timeout(fault: &mut Fault, setting: &str) {
+pub(crate) fn name_timeout(fault: &mut Fault, setting: &str) {
     let is_timeout = matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning);
     // An upstream's own timeout is named already.
     if is_timeout && !fault.message.contains("its `timeout`") {

@@ -153,14 +153,6 @@ impl<'a> RequestContext<'a> {
         self.collect_observed(None).map_ok(|(body, reservation)| (body.into_bytes(), reservation))
     }
 
-    /// Like [`Self::body`], for a route that may send the body as one element.
-    ///
-    /// # Errors
-    /// The gateway is full, or the body is too large, too slow or incomplete.
-    pub async fn collect_body(&mut self) -> Result<(Collected, Reservation), Rejection> {
-        self.collect_observed(None).await
-    }
-
     /// Returns the body's length, if it is known and worth streaming to a node.
     #[inline]
     pub fn streamable_length(&self) -> Option<usize> {
@@ -168,11 +160,11 @@ impl<'a> RequestContext<'a> {
         (length >= STREAMED_BYTES_MIN && self.job_timeout.is_none()).then_some(length)
     }
 
-    /// Like [`Self::collect_body`], but forwards the payload to a node meanwhile. `preview` gets the body's first
+    /// Like [`Self::body`], but forwards the payload to a node meanwhile. `preview` gets the body's first
     /// `head_bytes`. The result goes to [`Inference::set_head_start`].
     ///
     /// # Errors
-    /// Those of [`Self::collect_body`]. A head start never fails a request.
+    /// The gateway is full, or the body is too large, too slow or incomplete. A head start never fails a request.
     pub async fn stream_body(
         &mut self,
         head_bytes: usize,

@@ -211,16 +211,6 @@ impl Shared {
         scrape.register_collector(Box::new(self.metrics.keys.snapshot(&self.auth)));
     }
 
-    /// Records a request's outcome, if the recent requests, its trace or the access log need it.
-    pub fn log_request(
-        &self,
-        is_good: bool,
-        span: Option<&RequestSpan>,
-        record: impl FnOnce() -> RequestRecord,
-    ) {
-        self.record_request(self.recent.wants(is_good), span, record);
-    }
-
     /// Decides whether a request goes among the recent ones, without building its record.
     #[inline]
     pub fn lists_request(

@@ -87,8 +87,8 @@ impl JobsConfig {
         })
     }
 
-    /// Returns the servers of `engine` for [`Jobs::replicate_to`](crate::state::Jobs::replicate_to), each reached through the
-    /// corresponding loopback port in `ports`. Returns `None` if `engine` is empty.
+    /// Returns the servers of `engine` for [`Jobs::replicate_to`](crate::state::Jobs::replicate_to), each reached
+    /// through the corresponding loopback port in `ports`. Returns `None` if `engine` is empty.
     pub fn forwarded_servers(&self, ports: &[u16]) -> Option<NatsConfig> {
         (!self.engine.is_empty()).then(|| NatsConfig {
             servers: ports.iter().copied().map(NatsConfig::forwarded).collect(),

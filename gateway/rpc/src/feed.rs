@@ -281,8 +281,14 @@ async fn poll_members(shard: &Shard) {
             // Read in the same round as the other gateways, so that their shares are comparable.
             let own = (shard.cluster.status().answered_by, own_report(&shard.services));
             let others = shard.cluster.gateway_loads(polled_at + POLL_TIMEOUT).await;
+            // Every caller sees the section `path`, so it must name no model.
+            let totals = |(node, load): &(NodeId, GatewayLoad)| {
+                let mut load = load.clone();
+                load.traffic.clear();
+                (*node, load)
+            };
             *feed.gateways.lock().unwrap_or_else(PoisonError::into_inner) =
-                others.iter().map(|(node, report)| (*node, report.clone())).chain([own]).collect();
+                others.iter().chain([&own]).map(totals).collect();
             *feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner) =
                 traffic::merge(others.into_iter().flat_map(|(_, report)| report.traffic));
         };

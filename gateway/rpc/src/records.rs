@@ -6,7 +6,7 @@
 //! a command ─► client ─► QUIC ─────────────────────────────┘
 //! ```
 //!
-//! **Invariant:** this crate opens no store, and knows no member list.
+//! **Invariant:** this module opens no store, and knows no member list.
 
 mod backend;
 mod client;

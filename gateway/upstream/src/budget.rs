@@ -161,7 +161,7 @@ impl Budget {
     }
 
     /// Whether tokens are limited, so that a generation needs an upper bound.
-    pub fn limits_tokens(&self) -> bool {
+    pub(crate) fn limits_tokens(&self) -> bool {
         lock(&self.exchange).ledger.config().tokens_per_day.is_some()
     }
 

@@ -118,7 +118,7 @@ pub(crate) struct Manifest {
     /// Where the member listened.
     #[serde(default)]
     pub(crate) addresses: Vec<SocketAddr>,
-    /// It may be missing: use [`Destination::gaps`].
+    /// `None` if the backup stores no list: use [`Destination::gaps`].
     #[serde(default)]
     pub(crate) gaps: Option<Vec<Gap>>,
 }

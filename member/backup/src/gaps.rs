@@ -1,5 +1,7 @@
 //! What a backup lacks, or has only from an earlier run.
 
+mod migrate;
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -13,16 +15,15 @@ use crate::{
     error::Result,
     index::Index,
     layout::{JOBS, RECORDS},
-    migrate::{self, stated},
 };
 
 /// Most gaps that a backup lists one by one. One more stands for the directory that has all the others.
 const GAPS_MAX: usize = 20;
 
 /// The parts of a gap's note.
-pub(crate) const CANNOT: &str = " cannot be backed up (";
-pub(crate) const KEPT: &str = "its last good copy is kept";
-pub(crate) const NOT_KEPT: &str = "this backup has no good copy";
+const CANNOT: &str = " cannot be backed up (";
+const KEPT: &str = "its last good copy is kept";
+const NOT_KEPT: &str = "this backup has no good copy";
 
 /// A file or directory that a backup could not copy. A backup with a gap is *incomplete*.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +48,7 @@ impl fmt::Display for Gap {
 }
 
 impl Gap {
-    pub(crate) fn new(path: &Path, why: &str, has_copy: bool) -> Self {
+    fn new(path: &Path, why: &str, has_copy: bool) -> Self {
         // JSON has no other paths than UTF-8.
         Self {
             path: path.to_string_lossy().into_owned().into(),
@@ -102,7 +103,7 @@ fn copy_time(destination: &Destination, number: u64, path: &Path) -> Option<u64>
     for number in (1..=number).rev() {
         let manifest = destination.manifest(number).ok()?;
         let overlaps = |gap: &Gap| path.starts_with(&gap.path) || gap.path.starts_with(path);
-        match stated(&manifest).into_iter().filter(overlaps).map(|gap| gap.copy_time).min() {
+        match migrate::stated(&manifest).into_iter().filter(overlaps).map(|gap| gap.copy_time).min() {
             None => return Some(manifest.summary.time),
             Some(time) if manifest.gaps.is_some() => return time,
             // A note has no time, so the backup before has to tell.

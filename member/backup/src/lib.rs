@@ -26,7 +26,6 @@ mod extract;
 mod gaps;
 mod index;
 mod layout;
-mod migrate;
 mod packs;
 mod progress;
 mod scratch;

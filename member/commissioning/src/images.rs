@@ -208,7 +208,7 @@ impl ImageSet {
         disk::rename(&self.directory.join(WORK), &self.directory.join(TAUGHT))
     }
 
-    /// The options of the last result.  They may be missing.
+    /// The options of the last result. They may be missing.
     pub(super) fn options(&self) -> Option<serde_json::Value> {
         let (_, folder) = self.taught().ok()??;
         serde_json::from_slice(&fs::read(folder.with_file_name(OPTIONS)).ok()?).ok()

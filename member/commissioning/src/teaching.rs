@@ -367,7 +367,7 @@ pub(super) fn summary(model: &str, report: &Path) -> io::Result<Value> {
         "proposed_region": report["proposed_region"],
         "good": scores("good"),
         "bad": scores("bad"),
-        // A report without checks is of a model with the first one.
+        // A report without checks is of a model that checks only the surface.
         "checks": report.get("checks").cloned().unwrap_or_else(|| json!(["surface"])),
         "fixed_position": report["fixed_position"] == true,
         "odd": odd,

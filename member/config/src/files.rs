@@ -43,8 +43,8 @@ impl Settings {
 impl Settings {
     /// Lists the pushed files that are outside the allowed directories or missing on a gateway.
     ///
-    /// The `stored` files are exempt while their destination is unchanged, so that stored settings keep
-    /// working, and a file that was lost later does not block every other push.
+    /// The `stored` files are exempt while their destination is unchanged, so that stored settings keep working, and a
+    /// file that was lost later does not block every other push.
     pub fn check_pushed_files(&self, stored: &[PushedFile], has_gateway: bool) -> Vec<Mistake> {
         let check = |PushedFile { file, is_outside }: &PushedFile| {
             let place = self.origin(&file.owner);

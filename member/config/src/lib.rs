@@ -56,7 +56,7 @@ pub use restored::{RESTORED_FILE, restored_settings};
 pub use revisions::next_counter;
 pub use sections::{
     ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node,
-    Preset, host_name, usual_data_dir,
+    Preset, host_name,
 };
 pub use settings::Settings;
 pub use show::{Style, sample};

@@ -146,7 +146,7 @@ impl Settings {
     ///
     /// # Errors
     /// An upstream does not exist, or its protocol does not support a target's settings.
-    pub fn check_routes(&self) -> Result<(), InvalidConfig> {
+    pub(crate) fn check_routes(&self) -> Result<(), InvalidConfig> {
         let routing = &self.config.gateway.routing;
         let mut mistakes = Vec::new();
         for route in &routing.routes {

@@ -350,7 +350,7 @@ impl Config {
 }
 
 /// Returns the default data directory: the system-wide one for root, and the user's own for everyone else.
-pub fn usual_data_dir() -> PathBuf {
+pub(crate) fn usual_data_dir() -> PathBuf {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     if rustix::process::geteuid().is_root() {
         return PathBuf::from("/var/lib/lineside");

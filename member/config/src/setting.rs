@@ -462,7 +462,7 @@ words! {
         "power_of_two" = PowerOfTwo,
         "rendezvous" = Rendezvous,
     }
-    lineside_gateway::access_log::AccessLogMode { "off" = Off, "file" = File, "stdout" = Stdout }
+    lineside_gateway::AccessLogMode { "off" = Off, "file" = File, "stdout" = Stdout }
     LogFormat { "auto" = Auto, "human" = Human, "json" = Json }
     Control { "watch" = Watch, "poll" = Poll, "explicit" = Explicit }
     Tls { "off" = Off, "auto" = Auto, "cluster" = Cluster, "files" = Files }

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_gateway::{
-    JobsConfig,
-    access_log::{AccessLogMode, Sink},
-};
+use lineside_gateway::{AccessLogMode, JobsConfig, access_log::Sink};
 
 use crate::{
     error::{InvalidConfig, Mistake, fail_on},
@@ -65,7 +62,7 @@ impl Settings {
     ///
     /// # Errors
     /// A configured directory or file does not exist.
-    pub fn check_paths(&self) -> Result<(), InvalidConfig> {
+    pub(crate) fn check_paths(&self) -> Result<(), InvalidConfig> {
         let Config { node, gateway, certs, .. } = &self.config;
         let models = node.models.as_ref().filter(|path| !path.is_dir());
         let models = models.map(|path| ("node.models", format!("{} is not a directory", path.display())));

@@ -51,7 +51,7 @@ pub struct Author<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredState {
     models: BTreeMap<ModelName, DesiredModel>,
-    /// Kept separate from `models`, so that merging the same entry  cannot overwrite an outcome.
+    /// Kept separate from `models`, so that merging the same entry cannot overwrite an outcome.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     outcomes: BTreeMap<ModelName, Vec<RolloutOutcome>>,
     /// The `place` of each content that has served, from a model's first one on.

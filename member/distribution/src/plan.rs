@@ -373,8 +373,8 @@ fn is_surplus(copy: &ModelCopy, own: NodeId, machines: &[Machine<'_>]) -> bool {
     first.is_some_and(&serves) && chosen.all(serves)
 }
 
-/// Chooses among several contents of a version when the desired state names none. It takes
-/// each origin's latest content, and among those the one whose version was introduced first. An operator can thus
+/// Chooses among several contents of a version when the desired state names none. It takes each origin's latest
+/// content, and among those the one whose version was introduced first. An operator can thus
 /// replace a file at its origin, and no push elsewhere displaces it.
 pub(crate) fn choose<'a>(copies: &[&'a ModelCopy]) -> Option<&'a ModelCopy> {
     let mut newest: BTreeMap<NodeId, &ModelCopy> = BTreeMap::new();

@@ -15,7 +15,7 @@
 //! (*panic mode*). When all are ejected, the one whose ejection ends first is leased, so ejection alone never fails a
 //! call.
 //!
-//! A call of a session goes to the peer that holds its state, regardless of load ([`Balancer::lease_of_session`]).
+//! A call of a session goes to the peer that holds its state, regardless of load ([`Balancer::lease_owner`]).
 
 mod affinity;
 mod atomic_f32;
@@ -185,7 +185,7 @@ impl Balancer {
 
     /// Returns a percentile of the recent latency of `model` over all peers, or `None` before its first response.
     #[must_use]
-    pub fn model_latency(&self, model: &ModelName, percent: u64) -> Option<Duration> {
+    pub(crate) fn model_latency(&self, model: &ModelName, percent: u64) -> Option<Duration> {
         self.models.get(model).and_then(|latency| latency.percentile(percent))
     }
 
@@ -238,7 +238,7 @@ impl Balancer {
     }
 
     /// Returns a random number in `[0, 1)` from the seeded generator.
-    pub fn random_fraction(&self) -> f64 {
+    pub(crate) fn random_fraction(&self) -> f64 {
         (self.next_random() >> 11) as f64 / (1_u64 << 53) as f64
     }
 

@@ -141,13 +141,13 @@ impl Budget {
     }
 
     /// Records a new call, which deposits a tenth of a retry and a twentieth of a hedge.
-    pub fn deposit(&self, now: Instant) {
+    pub(crate) fn deposit(&self, now: Instant) {
         self.counters.calls.fetch_add(1, Relaxed);
         self.second(now).calls.fetch_add(1, Relaxed);
     }
 
     /// Withdraws one retry. Returns `false` if none is left.
-    pub fn withdraw_retry(&self, now: Instant) -> bool {
+    pub(crate) fn withdraw_retry(&self, now: Instant) -> bool {
         let (calls, retries) = self.window_sums(now, |second| &second.retries);
         let allowed = retries < calls / CALLS_PER_RETRY + RETRIES_PER_SECOND * WINDOW_SECONDS;
         if allowed {
@@ -157,7 +157,7 @@ impl Budget {
     }
 
     /// Withdraws one hedge. Returns `false` if none is left.
-    pub fn withdraw_hedge(&self, now: Instant) -> bool {
+    pub(crate) fn withdraw_hedge(&self, now: Instant) -> bool {
         let (calls, hedges) = self.window_sums(now, |second| &second.hedges);
         let allowed = hedges < calls / CALLS_PER_HEDGE;
         if allowed {

@@ -77,7 +77,7 @@
 //! # Files
 //!
 //! - Which node: `balancer/choose.rs`, by the times of `balancer/score.rs`.
-//! - When an avoided node is measured again; ejection: `balancer/probes.rs`; `balancer/outcomes.rs` and `outlier.rs`.
+//! - When an avoided node is measured again; ejection: `balancer/probes.rs`; `balancer/outcomes.rs`, `balancer/outlier.rs`.
 //! - Retry, stall, hedge: `failover.rs`, by the fault's `executed` in `common/wire/src/fault.rs`.
 
 mod alarm;

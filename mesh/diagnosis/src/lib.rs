@@ -57,7 +57,7 @@ pub mod subject {
     /// Two machines run with one identity.
     pub const IDENTITY: &str = "identity";
     /// Members run different versions of Lineside.
-    pub const SOFTWARE: &str = "software";
+    pub(crate) const SOFTWARE: &str = "software";
     /// A clock is wrong.
     pub const CLOCK: &str = "clock";
     /// No node serves a version.
@@ -65,19 +65,19 @@ pub mod subject {
     /// A version is being loaded or unloaded.
     pub const LOADING: &str = "loading";
     /// One node does not serve a version as it should.
-    pub const REPLICA: &str = "replica";
+    pub(crate) const REPLICA: &str = "replica";
     /// No node accepts work.
     pub const NODES: &str = "nodes";
     /// A version was unloaded on request.
     pub const UNLOADED: &str = "unloaded";
     /// A member is cordoned: an operator has excluded it from new work.
-    pub const CORDON: &str = "cordon";
+    pub(crate) const CORDON: &str = "cordon";
     /// An input crashed a model's process.
-    pub const ISOLATION: &str = "isolation";
+    pub(crate) const ISOLATION: &str = "isolation";
     /// A node serves a version directly from files that a user may overwrite.
-    pub const SNAPSHOT: &str = "snapshot";
+    pub(crate) const SNAPSHOT: &str = "snapshot";
     /// A node takes no part in model distribution.
-    pub const SHARING: &str = "sharing";
+    pub(crate) const SHARING: &str = "sharing";
     /// A gateway takes no part in the rate limits of the whole cluster.
     pub const RATE_LIMITS: &str = "rate_limits";
     /// Most requests for a model are rejected.
@@ -89,7 +89,7 @@ pub mod subject {
     /// Nodes serve different versions or contents of a model.
     pub const VERSIONS: &str = "versions";
     /// Nodes run one version with different execution providers or precisions.
-    pub const EXECUTION: &str = "execution";
+    pub(crate) const EXECUTION: &str = "execution";
     /// A detector's settings do not say which score has which label.
     pub const LABELS: &str = "labels";
     /// A model passes no part, or not every good one, until a setting is stated.

@@ -5,7 +5,7 @@ use std::{cell::Cell, env, time::Duration};
 use super::Timing;
 
 /// Timeouts that outlast a freeze of a few seconds on a busy machine.
-pub const PATIENT: Timing = Timing {
+pub(crate) const PATIENT: Timing = Timing {
     idle: Duration::from_secs(15),
     connect: Duration::from_secs(6),
     progress: Duration::from_secs(15),

@@ -264,7 +264,7 @@ pub(crate) fn full_cluster() -> MembersResult {
         let address = ([10, 0, 0, n], 7443).into();
         let state = MemberState {
             name: format!("inspection-cell-{n}"),
-            software: "0.1.0".to_owned(),
+            software: "0.7.0".to_owned(),
             http: Some(address),
             gateway: true,
             epoch: 1 << 40,

@@ -39,7 +39,7 @@ use lineside_wire::{ModelName, ModelVersion, TaskInfo, Tensor};
 pub use self::{bind::Plan, definition::Pipeline, run::Run};
 
 /// Most regions of a [`Call`]: as many as a detector lists.
-pub const CROPS_MAX: usize = 1000;
+pub(crate) const CROPS_MAX: usize = 1000;
 
 /// Why a pipeline does not load.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -29,7 +29,8 @@ pub use header::Unusable;
 pub use lineside_install::CACHE_VARIABLE;
 pub use lineside_install::InstallFailure;
 pub use pin::{Build, VERSION};
-pub use search::{LIBRARY_VARIABLE, SearchPaths};
+pub(crate) use search::LIBRARY_VARIABLE;
+pub use search::SearchPaths;
 
 /// A library that this machine can load, judging by its header.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! The text that identifies a model's settings among members: what one decides about a canary holds for all that have
 //! the same files and the same text.
 //!
-//! Members keep its hash on disk. So its form is frozen in `identity.txt`, with its keys,
-//! defaults and comments, and it holds what `model.toml` says rather than what a release makes of the other files.
+//! Members keep its hash on disk. So its form is frozen in `identity.txt`, with its keys, defaults and comments, and
+//! it holds what `model.toml` says rather than what a release makes of the other files.
 
 use std::fmt::Write as _;
 

@@ -71,5 +71,6 @@ pub use table::rejection as table_rejection;
 pub use context::{Run, TaskContext};
 pub use error::TaskError;
 use fitting::ModelContext;
-pub use registry::{check_sections, effective_settings, imply_task, sample_settings, schema};
+pub(crate) use registry::imply_task;
+pub use registry::{check_sections, effective_settings, sample_settings, schema};
 pub use tasks::{Request, Tasks};

@@ -82,7 +82,7 @@ pub(crate) fn sections(settings: &Settings, loaded: &[LoadedTask]) -> Vec<Sectio
 }
 
 /// Adds the task that a model's own file asks for to settings that name none. Returns its inputs, for messages: "images".
-pub fn imply_task(
+pub(crate) fn imply_task(
     settings: &mut Settings,
     signature: &Signature,
     folder: &Folder,

@@ -45,6 +45,6 @@ pub use health::{Health, Retention};
 pub use id::{InvalidRecordId, RecordId};
 pub use record::{Correction, Durations, Failure, ImageInfo, Member, NewRecord, NoImage, Record};
 pub use search::{Filter, PAGE_RECORDS_MAX, RecordPage, Search, in_scope};
-pub use series::{BUCKETS_MAX, Bucket, Series, SeriesQuery};
+pub use series::{Bucket, Series, SeriesQuery};
 pub use settings::{BYTES_MIN, DAYS_MAX, InvalidSettings, Settings};
 pub use store::Store;

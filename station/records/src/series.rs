@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Filter, StoreError, Verdict, id::TIME_MS_MAX};
 
 /// Most buckets in a series: a day in minutes fits.
-pub const BUCKETS_MAX: usize = 1500;
+pub(crate) const BUCKETS_MAX: usize = 1500;
 
 const MINUTE_MS: u64 = 60_000;
 /// The intervals that are counted. Every time zone's hours begin on a quarter of an hour.

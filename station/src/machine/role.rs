@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const PLC_LAG: Duration = Duration::from_millis(300);
 
 /// How long a selection lasts unless it is read again. The PLC has chosen the other member by then, which needs the camera.
-pub const SELECTION_LASTS: Duration = Duration::from_secs(1);
+pub(crate) const SELECTION_LASTS: Duration = Duration::from_secs(1);
 
 /// What a member knows of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -20,7 +20,7 @@ pub struct Part {
 
 impl Part {
     /// The identifier without the padding and line break at its end, and with `\xNN` for a byte that is not printable.
-    pub fn id_text(&self) -> String {
+    pub(crate) fn id_text(&self) -> String {
         let bytes = self.id.split(|byte| *byte == 0).next().unwrap_or_default();
         let text = |&byte: &u8| match byte {
             b' '..=b'~' => char::from(byte).to_string(),

@@ -229,7 +229,7 @@ impl Machine {
     }
 
     /// Sets the deadline of the parts that are not triggered yet.
-    pub fn set_deadline(&mut self, deadline: Duration) {
+    pub(crate) fn set_deadline(&mut self, deadline: Duration) {
         self.next_deadline = deadline;
     }
 
@@ -320,12 +320,12 @@ impl Machine {
     }
 
     /// Whether it is active, and neither taking over nor handing over.
-    pub fn takes_parts(&self) -> bool {
+    pub(crate) fn takes_parts(&self) -> bool {
         self.role.is_none_or(|role| role.takes_parts())
     }
 
     /// What the PLC has set, as far as it counts.
-    pub fn plc_signals(&self) -> PlcSignals {
+    pub(crate) fn plc_signals(&self) -> PlcSignals {
         self.plc
     }
 

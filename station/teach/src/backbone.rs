@@ -10,7 +10,7 @@ use safetensors::SafeTensors;
 pub(crate) const WIDTH: usize = 384;
 
 /// The bytes of a patch's vector: little-endian floats.
-pub const VECTOR_BYTES: usize = WIDTH * size_of::<f32>();
+pub(crate) const VECTOR_BYTES: usize = WIDTH * size_of::<f32>();
 
 /// The blocks that run, of 12. The last ones describe what an object is, and rank surface defects worse.
 const BLOCKS: usize = 9;

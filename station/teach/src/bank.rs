@@ -13,7 +13,7 @@ const LEFT_OUT: f32 = -4.0;
 
 /// One patch of one good image, by their indices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Patch {
+pub(crate) struct Patch {
     /// Among the good images.
     pub image: usize,
     /// Within the image, row by row.
@@ -22,7 +22,7 @@ pub struct Patch {
 
 /// Patches with their vectors.
 #[derive(Debug, Default)]
-pub struct Bank {
+pub(crate) struct Bank {
     patches: Vec<Patch>,
     vectors: Vec<u8>,
 }
@@ -30,7 +30,7 @@ pub struct Bank {
 impl Bank {
     /// Chooses the first half, of so many images with so many patches each.
     #[must_use]
-    pub fn sample(images: usize, patches: usize) -> Vec<Patch> {
+    pub(crate) fn sample(images: usize, patches: usize) -> Vec<Patch> {
         let mut all = Vec::from_iter(0..images * patches);
         all.sort_by_cached_key(|at| mix(*at as u64));
         all.truncate(capacity(patches) / 2);
@@ -39,7 +39,7 @@ impl Bank {
 
     /// Chooses the second half, by each good image's left-out distances to the first.
     #[must_use]
-    pub fn farthest(&self, distances: &[Vec<f32>]) -> Vec<Patch> {
+    pub(crate) fn farthest(&self, distances: &[Vec<f32>]) -> Vec<Patch> {
         let kept = BTreeSet::from_iter(&self.patches);
         let patches = distances.first().map_or(0, Vec::len);
         let all =
@@ -52,26 +52,26 @@ impl Bank {
     }
 
     /// Adds a patch.
-    pub fn push(&mut self, patch: Patch, vector: &[u8; VECTOR_BYTES]) {
+    pub(crate) fn push(&mut self, patch: Patch, vector: &[u8; VECTOR_BYTES]) {
         self.patches.push(patch);
         self.vectors.extend(vector);
     }
 
     /// The number of its patches.
     #[must_use]
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.patches.len()
     }
 
     /// Their vectors, one after the other.
     #[must_use]
-    pub fn vectors(&self) -> &[u8] {
+    pub(crate) fn vectors(&self) -> &[u8] {
         &self.vectors
     }
 
     /// A little-endian float for each patch, which leaves out those of `image`.
     #[must_use]
-    pub fn penalties(&self, image: usize) -> Vec<u8> {
+    pub(crate) fn penalties(&self, image: usize) -> Vec<u8> {
         let penalty = |patch: &Patch| if patch.image == image { LEFT_OUT } else { 0.0 };
         self.patches.iter().flat_map(|patch| penalty(patch).to_le_bytes()).collect()
     }

@@ -13,12 +13,12 @@ const NEAR_DISTANCE: f32 = 0.02;
 
 /// A count sketch of all vectors of an image, so that comparing every pair takes little time and memory.
 #[derive(Debug)]
-pub struct Sketch(Vec<f32>);
+pub(crate) struct Sketch(Vec<f32>);
 
 impl Sketch {
     /// Of an image's vectors.
     #[must_use]
-    pub fn new(vectors: &[u8]) -> Self {
+    pub(crate) fn new(vectors: &[u8]) -> Self {
         let scale = ((vectors.len() / VECTOR_BYTES) as f32).sqrt().recip();
         let mut sums = vec![0.0; VALUES];
         for (at, value) in vectors.as_chunks().0.iter().enumerate() {

@@ -29,10 +29,8 @@ mod report;
 mod threshold;
 mod tones;
 
-pub use backbone::{Backbone, VECTOR_BYTES};
-pub use bank::{Bank, Patch};
+pub use backbone::Backbone;
 pub use checks::{Check, Switches};
-pub use duplicates::Sketch;
 pub use earlier::Earlier;
 pub use examples::{Conflict, Example, Examples, GOOD_MIN, IMAGES_MAX, Label, LeftOut, Origin};
 pub use layout::{Layout, Region, SIZE, SIZES, typical_size};

@@ -7,6 +7,11 @@ use lineside_wire::teaching::REPORT_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::{
+    backbone::VECTOR_BYTES,
+    bank::{Bank, Patch},
+    duplicates::Sketch,
+};
 
 /// Each image's label, distance of the surface, and size.
 struct Images {

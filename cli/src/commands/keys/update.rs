@@ -13,7 +13,7 @@ use crate::{
         connect::local_user,
     },
     exit::{Exit, Failure, Outcome},
-    output::{self, Format},
+    output::Format,
 };
 
 const WHAT: &str = "cannot update the API key";

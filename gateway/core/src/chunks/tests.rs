@@ -46,7 +46,6 @@ impl Nodes {
         let task = TaskInfo { section: section.to_owned(), output, settings, ..TaskInfo::default() };
         let mut engine = EngineInfo { tasks: vec![task], ..EngineInfo::default() };
         chunks::allow(&mut engine, true, Some(1024));
-        chunks::set_independent_rows(&mut engine, true);
         let model = ModelInfo {
             tasks: vec![if section == TaskInfo::EMBED { Task::Embed } else { Task::Predict }],
             engine: Some(Box::new(engine)),
@@ -361,29 +360,6 @@ async fn raw_tensors_of_any_type_are_split() {
         let nodes = Nodes::embedding(10, |_, _, reply| Ok(reply));
         assert_echoes(&infer(&nodes, &call, LIMIT).await.unwrap(), &call);
         assert_eq!(nodes.rows(), [10; 10]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_texts_are_split_on_the_word_of_a_node_without_proofs() {
-    let table = document(&json!(vec![[1.5, 2.5]; 5000]));
-    for (section, call, is_split) in [
-        (TaskInfo::EMBED, texts(200), true),
-        (TaskInfo::EMBED, numbers(), false),
-        (TaskInfo::TABLE, table, false),
-    ] {
-        let mut nodes = Nodes::new(section, 0, |_, _, reply| Ok(reply));
-        nodes.models[1]
-            .engine
-            .as_mut()
-            .unwrap()
-            .declared
-            .parameters
-            .remove("lineside.independent_rows")
-            .unwrap();
-        let nodes = Arc::new(nodes);
-        infer(&nodes, &call, LIMIT).await.unwrap();
-        assert_eq!(nodes.calls.lock().unwrap()[0].params != call.params, is_split, "{section}");
     }
 }
 

@@ -32,15 +32,15 @@ const UNKNOWN_MODEL: &str =
 /// The values of [`UpstreamRow::state`].
 pub mod state {
     /// No URL is available.
-    pub const DOWN: &str = "down";
+    pub(crate) const DOWN: &str = "down";
     /// A URL is available, and there is a problem, such as a rejected key.
-    pub const FAILING: &str = "failing";
+    pub(crate) const FAILING: &str = "failing";
     /// Requests are rejected for lack of budget.
-    pub const SPENT: &str = "spent";
+    pub(crate) const SPENT: &str = "spent";
     /// The upstream has responded, and has no problem.
     pub const UP: &str = "up";
     /// The upstream has not responded yet.
-    pub const UNUSED: &str = "unused";
+    pub(crate) const UNUSED: &str = "unused";
     /// All states, in order of precedence.
     pub const ALL: [&str; 5] = [DOWN, FAILING, SPENT, UP, UNUSED];
 }

@@ -30,18 +30,6 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// For how long a loss of lines is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 
-/// Where a gateway writes a line for each request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AccessLogMode {
-    /// The access log is off.
-    #[default]
-    Off,
-    /// To `access.jsonl` in the data directory. The path is fixed, because a push could otherwise write to any file.
-    File,
-    /// To standard output.
-    Stdout,
-}
-
 /// The destination of the access log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -216,7 +216,8 @@ mod tests {
     use super::*;
 
     fn record(id: usize, status: u16) -> RequestRecord {
-        RequestRecord { id: id.to_string(), route: "predict", status, ..RequestRecord::default() }
+        let kind = if status < 400 { RequestKind::Ok } else { RequestKind::Failed };
+        RequestRecord { id: id.to_string(), route: "predict", status, kind, ..RequestRecord::default() }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName};
 use crate::config::{GatewayConfig, network::Network};
 
 /// The header in which proxies list the addresses that they forward for, the nearest last.
-pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Maximum number of `X-Forwarded-For` entries that are read, from the end. No plant chains this many proxies, and a
 /// client's own entries precede theirs.

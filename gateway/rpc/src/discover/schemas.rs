@@ -81,7 +81,6 @@ fn values() -> Value {
             "items": {"type": "string", "enum": wire::Verdict::ALL},
             "description": "Any of these verdicts.",
         },
-        "Address": {"type": "string", "description": "An address and a port, for example 192.168.1.20:7443."},
         "OpenRpc": {"type": "object", "required": ["openrpc", "info", "methods"]},
     })
 }

@@ -72,7 +72,7 @@ pub enum Method {
 
 /// The description of a method's param.
 #[derive(Clone, Copy, Debug)]
-pub struct Param {
+pub(crate) struct Param {
     pub name: &'static str,
     pub required: bool,
     pub summary: &'static str,

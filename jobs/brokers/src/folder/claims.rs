@@ -38,7 +38,7 @@ pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// work, and too long a one delays it.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often to look for claims that a crash or an earlier version has left behind.
+/// How often to look for claims that a crash has left behind.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a claim's file must be missing before the claim is deleted: a network drive's listing may be a minute old.

@@ -63,7 +63,7 @@ pub(super) struct MovedFile {
 struct StoredResult {
     stamp: Stamp,
     is_error: bool,
-    /// The input's hash, or `None` in results of earlier versions.
+    /// The input's hash, if the result states it.
     sha256: Option<String>,
 }
 

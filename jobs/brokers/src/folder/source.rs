@@ -93,7 +93,7 @@ pub(crate) struct Source {
     pub(super) name: OsString,
     pub(super) length: u64,
     pub(super) modified: u64,
-    /// `None` in jobs stored by earlier versions, and for a file that is too large to hash.
+    /// `None` if the job was stored without a hash, as for a file that is too large to hash.
     pub(super) sha256: Option<String>,
 }
 
@@ -102,7 +102,7 @@ impl Source {
         Self { name: name.to_owned(), length: stamp.length, modified: stamp.modified, sha256 }
     }
 
-    /// Returns the form that is stored with a job. Earlier versions write and read only the first three words.
+    /// Returns the form that is stored with a job: length, time, name and, if there is one, the hash.
     pub(super) fn to_text(&self) -> String {
         let sha256 = self.sha256.as_ref().map(|sha256| format!(" {sha256}")).unwrap_or_default();
         format!("{} {} {}{sha256}", self.length, self.modified, hex::encode(self.name.as_bytes()))

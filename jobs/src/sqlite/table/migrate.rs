@@ -22,8 +22,8 @@ const FROM_THIRD: &str = "ALTER TABLE jobs ADD COLUMN copy TEXT; ALTER TABLE job
                           CREATE INDEX jobs_by_copy ON jobs (copy, number) WHERE copy IS NOT NULL; \
                           CREATE UNIQUE INDEX jobs_by_name ON jobs (known_as) WHERE known_as IS NOT NULL";
 
-/// Columns that were added within format 4. Earlier releases ignore them, so they can still open the file. A webhook that
-/// is pending keeps its id, which had the time of the job's end.
+/// Columns that were added within format 4. Earlier releases ignore them, so they can still open the file. A webhook
+/// that is pending keeps its id, which had the time of the job's end.
 const ADDED_COLUMNS: &str = "BEGIN; ALTER TABLE jobs ADD COLUMN webhook_output_only INTEGER NOT NULL DEFAULT 0; \
                              ALTER TABLE jobs ADD COLUMN retried_at INTEGER NOT NULL DEFAULT 0; \
                              UPDATE jobs SET retried_at = ended_at WHERE ended_at IS NOT NULL AND \

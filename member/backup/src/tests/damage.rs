@@ -134,10 +134,10 @@ fn a_damaged_source_blocks_nothing_and_keeps_its_last_good_copy() {
     machine.write("data/ca/ca-g1.key", b"damaged");
     machine.write("data/secrets/new", b"new");
     expected.insert("secrets/new".into(), b"new".to_vec());
-    let order = Order { damaged: vec![("ca".into(), "it is damaged".to_owned())], ..machine.order.clone() };
+    machine.order.damaged = vec![("ca".into(), "it is damaged".to_owned())];
     for (is_full, left) in [(false, &[2][..]), (true, &[2, 3]), (false, &[2, 3, 4])] {
         machine.order.is_full = is_full;
-        assert_eq!(add(&machine.destination, &order).unwrap().damaged.len(), 2);
+        assert_eq!(add(&machine.destination, &machine.order).unwrap().damaged.len(), 2);
         assert_eq!(machine.whole_backups(), left);
         assert!(machine.salvage(2).1 == expected);
     }

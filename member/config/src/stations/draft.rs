@@ -12,9 +12,7 @@ use lineside_wire::{SettingsRevision, fingerprint};
 use serde_json::{Map, Value};
 
 use super::TRIGGER;
-use crate::{
-    Config, InvalidConfig, Mistake, Settings, keys::is_name, load_pushed, merge::entries, tables::REMOVE,
-};
+use crate::{Config, InvalidConfig, Mistake, keys::is_name, load_pushed, merge::entries, tables::REMOVE};
 
 const PASSWORD_KEY: &str = "camera_password_file";
 const CERTIFICATE_KEY: &str = "camera_ca_file";
@@ -175,7 +173,7 @@ impl Draft {
         keys.extend(named.filter_map(|(key, file)| Some((key.to_owned(), file.clone()?.into()))));
 
         let text = write(&keys)?;
-        let mut settings = Settings::from(load_pushed(&text, own).map_err(|invalid| explain(&invalid))?);
+        let mut settings = load_pushed(&text, own).map_err(|invalid| explain(&invalid))?;
         // Whatever the keys were, the CA host signs only one station, without a command or a foreign file.
         let is_one_station = entries(&text).into_keys().eq([format!("stations.{name}")]);
         let has_own_files = settings.files().len() == files.iter().flatten().count();

@@ -6,7 +6,7 @@ pub mod ca_worker;
 pub mod hosts;
 pub mod https_certificate;
 pub mod login;
-pub mod passphrase_guard;
+pub(crate) mod passphrase_guard;
 pub mod restore;
 pub mod trust_agent;
 pub mod trust_metrics;

@@ -221,7 +221,7 @@ impl Catalog {
         self.records.files.observe(&in_repository, &self.records.desired);
         self.records.desired.merge_state(&situation.heard);
         let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
-        // Wait for the desired state: a stored removal may stand for a rollback, which would delete files.
+        // Wait for the desired state: without it, a stored removal that stands for a rollback would delete files.
         if situation.is_synced {
             self.known.merge(members.iter().flat_map(|member| &member.shared.removals), now_ms());
         }

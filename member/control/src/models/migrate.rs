@@ -25,8 +25,8 @@ pub fn legacy_models(config: &Config) -> Arc<LegacyModels> {
     Arc::new(LegacyModels::open(state.join(FILE), &repositories))
 }
 
-/// Whether the data directory is from before model distribution. An upgrade must not start copying gigabytes to a machine
-/// that has worked without them.
+/// Whether the data directory is from before model distribution. An upgrade must not start copying gigabytes to a
+/// machine that has worked without them.
 pub(super) fn predates_distribution(config: &Config) -> bool {
     let is_there = |path: &std::path::Path| lineside_disk::is_there(path).unwrap_or(true);
     !is_there(&config.data_dir().join(COPIES_DIRECTORY))

@@ -44,7 +44,6 @@ fn balancing(gateway: &GatewayConfig) -> Balancing {
         eject_time: gateway.eject_time,
         eject_time_max: gateway.eject_time_max,
         slow_start: gateway.slow_start,
-        ..Balancing::default()
     }
 }
 

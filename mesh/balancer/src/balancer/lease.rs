@@ -49,12 +49,6 @@ impl Lease {
         self.address
     }
 
-    /// Returns a percentile of the peer's recent latency, or `None` before its first response.
-    #[must_use]
-    pub fn peer_latency(&self, percent: u64) -> Option<Duration> {
-        self.peer.percentile(percent)
-    }
-
     /// Returns the recent p99 latency of the call's model over all peers, capped at a multiple of the p95.
     ///
     /// If a model has few calls, one outage can inflate its p99. Without the cap, later calls would wait that long for

@@ -54,7 +54,7 @@ impl Balancer {
     ///
     /// # Errors
     /// No peer is eligible.
-    pub fn lease_for(
+    pub(crate) fn lease_for(
         &self,
         affinity: Option<&str>,
         wanted: Wanted<'_>,
@@ -103,17 +103,6 @@ impl Balancer {
     /// # Errors
     /// No peer is eligible. The error is [`NoLease::NotServing`] if an ejected peer was skipped, since that peer may
     /// own the session.
-    pub fn lease_of_session(
-        &self,
-        session: &str,
-        wanted: Wanted<'_>,
-        tried: &[NodeId],
-        now: Instant,
-    ) -> Result<Lease, NoLease> {
-        self.lease_owner(session, wanted, tried, CallShape::default(), now)
-    }
-
-    /// Leases like [`Self::lease_of_session`], for a call of a known size.
     pub(crate) fn lease_owner(
         &self,
         session: &str,

@@ -113,7 +113,7 @@ impl Balancer {
     }
 
     /// Records that the peer of a pending attempt has stalled. It counts as full, so new calls prefer other peers.
-    pub fn report_stall(&self, lease: &Lease, now: Instant) {
+    pub(crate) fn report_stall(&self, lease: &Lease, now: Instant) {
         let now = self.timestamp(now);
         lease.peer.on_stall(now, now + micros(FULL_AFTER_SILENCE));
     }

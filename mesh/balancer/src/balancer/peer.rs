@@ -396,10 +396,6 @@ impl Peer {
         self.pass.store(0, Relaxed);
     }
 
-    pub(super) fn percentile(&self, percent: u64) -> Option<Duration> {
-        self.latencies.percentile(percent)
-    }
-
     pub(super) fn counts(&self, now: u64) -> CallCounts {
         self.window.counts(now)
     }

@@ -265,7 +265,7 @@ fn of_session(order: &[&str]) -> InferCall {
         let mut tried = Vec::new();
         order.iter().all(|name| {
             let wanted = Wanted::Model(&add(), None);
-            let lease = balancer.lease_of_session(session, wanted, &tried, now).unwrap();
+            let lease = balancer.lease_owner(session, wanted, &tried, Default::default(), now).unwrap();
             tried.push(lease.node());
             lease.node() == id(name)
         })

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// The environment variable with the library's path. The `ort` crate reads the same one.
-pub const LIBRARY_VARIABLE: &str = "ORT_DYLIB_PATH";
+pub(crate) const LIBRARY_VARIABLE: &str = "ORT_DYLIB_PATH";
 
 const FILE_NAME: &str = "libonnxruntime.so";
 

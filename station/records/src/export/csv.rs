@@ -197,7 +197,7 @@ mod tests {
                             "correction": correction("ok", None)});
         let expected = "2026-12-24T06:00:00.250Z,,7,ok,,0.8,welds,,nok,pore,anna,1970-01-01T00:00:00.001Z,,\
                         41.2,no,press,019b5f2c3a10000000002a-ab12,,,,,,\r\n";
-        assert_eq!(row(&record(fields).into(), Separator::Comma), expected);
+        assert_eq!(row(&record(fields), Separator::Comma), expected);
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_one_cell_and_no_formula(part in "[-=+@'\",; \t\r\n0-9aä]{0,12}") {
-            let file = header(Separator::Comma) + &row(&record(json!({"part": part})).into(), Separator::Comma);
+            let file = header(Separator::Comma) + &row(&record(json!({"part": part})), Separator::Comma);
             let rows: Vec<_> = ::csv::Reader::from_reader(file.as_bytes()).into_records().collect();
             prop_assert_eq!(rows.len(), 1);
             let cell = &rows[0].as_ref().unwrap()[2];

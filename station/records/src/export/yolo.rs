@@ -16,10 +16,10 @@ const CLASSES_MAX: usize = 100_000;
 const VALIDATION_EVERY: u64 = 5;
 
 /// The folder of the training images, below `images` and `labels`.
-pub const TRAIN: &str = "train";
+pub(crate) const TRAIN: &str = "train";
 
 /// The folder of the validation images.
-pub const VAL: &str = "val";
+pub(crate) const VAL: &str = "val";
 
 /// Chooses [`TRAIN`] or [`VAL`] by the content, so that an image is in the same one in every export.
 #[must_use]

@@ -62,7 +62,7 @@ pub(crate) async fn all(store: &Store) -> Vec<Record> {
     let mut records = Vec::new();
     loop {
         let page = store.search(search.clone()).await.unwrap();
-        records.extend(page.records.into_iter());
+        records.extend(page.records);
         let Some(next) = page.next else { return records };
         search.cursor = Some(next);
     }

@@ -46,7 +46,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
         "error": null, "durations": {"total_ms": 41.5, "inference_ms": 8.0, "image_wait_ms": null},
         "request_id": "r1", "image": {"media_type": "image/jpeg", "bytes": 5000}, "no_image": null,
         "correction": null, "recipe": 2, "recipe_revision": "9f3c01ab", "image_buffered": false,
-        "provider": "openvino", "precision": "bf16",
+        "provider": "openvino", "precision": "bf16", "client": null,
     });
     assert_eq!(json!(record), expected);
     for other in ["019b5f2c3a100000000001-weld", "019b5f2c3a110000000001-press"] {

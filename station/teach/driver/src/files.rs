@@ -84,7 +84,7 @@ pub fn free_path(model: &Path, version: Option<ModelVersion>) -> Result<PathBuf,
 }
 
 /// The report of a model's highest version in a repository, if that has one.
-pub fn last_report(repository: &Path, name: &ModelName) -> Result<Option<Earlier>, Error> {
+pub(crate) fn last_report(repository: &Path, name: &ModelName) -> Result<Option<Earlier>, Error> {
     let (ModelVersion(next), folder) = next_version(repository, name)?;
     read_report(&folder.with_file_name((next - 1).to_string()).join(REPORT_JSON))
 }

@@ -51,7 +51,7 @@ pub struct Framing {
 /// The size and the measures of each usable image, by its hash.
 pub struct Survey(BTreeMap<String, ([u32; 2], Measures)>);
 
-pub struct Teacher<'a> {
+pub(crate) struct Teacher<'a> {
     pub store: &'a Store,
     /// ONNX Runtime.
     pub library: &'a Path,
@@ -109,7 +109,7 @@ impl Survey {
 
 impl Teacher<'_> {
     /// Decodes every image, takes the broken ones out, and notes those that are read only in part.
-    pub fn survey(&mut self, examples: &mut Examples) -> Result<Survey, Error> {
+    pub(crate) fn survey(&mut self, examples: &mut Examples) -> Result<Survey, Error> {
         let (store, region, all) = (self.store, self.station_region, examples.all());
         let bit_depth = self.bit_depth;
         self.progress.stage(&format!("checking {} images", all.len()));
@@ -145,7 +145,7 @@ impl Teacher<'_> {
     }
 
     /// Returns the model's file, and what its report needs. Takes out the images that do not teach.
-    pub fn learn(
+    pub(crate) fn learn(
         &mut self,
         backbone: &Backbone<'_>,
         (plan, layout): (&Plan, &Layout),

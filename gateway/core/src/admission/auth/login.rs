@@ -100,7 +100,7 @@ impl Auth {
             http: http.to_string(),
             tls: Some(self.config.get().tls).filter(|tls| *tls != Tls::Auto).unwrap_or(Tls::Cluster),
             lacks_passphrase: false,
-            role: role.into(),
+            role,
         }
     }
 

@@ -19,7 +19,11 @@ use crate::stations::{Directory, placement::place};
 
 /// Serves a push, a rollback or a removal of a model. Rejects it if a member of a station that uses the model would
 /// miss the change, or be left without the model.
-pub fn serve_model_change(directory: Arc<Directory>, pieces: Arc<PieceServer>, call: Incoming) -> Served {
+pub(crate) fn serve_model_change(
+    directory: Arc<Directory>,
+    pieces: Arc<PieceServer>,
+    call: Incoming,
+) -> Served {
     #[derive(Deserialize)]
     struct Params {
         name: ModelName,

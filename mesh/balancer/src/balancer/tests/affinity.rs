@@ -8,7 +8,7 @@ const SESSION: &str = "belt 4";
 
 impl Fixture {
     fn try_lease_of(&self, session: &str, tried: &[NodeId]) -> Result<Lease, NoLease> {
-        self.balancer.lease_of_session(session, Wanted::Model(&add(), None), tried, self.now)
+        self.balancer.lease_owner(session, Wanted::Model(&add(), None), tried, Default::default(), self.now)
     }
 
     /// Which node a session's next call goes to.

@@ -397,8 +397,13 @@ fn a_session_stays_with_a_node_that_only_does_worse_than_others() {
     let session = (0..).map(|number| format!("belt {number}"));
     let wanted = add();
     let home = |fixture: &Fixture, session: &str| {
-        let lease =
-            fixture.balancer.lease_of_session(session, Wanted::Model(&wanted, None), &[], fixture.now);
+        let lease = fixture.balancer.lease_owner(
+            session,
+            Wanted::Model(&wanted, None),
+            &[],
+            Default::default(),
+            fixture.now,
+        );
         name(&lease.unwrap())
     };
     let session = session.into_iter().find(|session| home(&fixture, session) == "press").unwrap();

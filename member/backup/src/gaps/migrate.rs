@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
+use super::{CANNOT, Gap, KEPT, NOT_KEPT, date};
 use crate::{
-    Destination, Gap, Scratch,
+    Destination, Scratch,
     destination::Manifest,
     error::{Result, if_whole},
-    gaps::{CANNOT, KEPT, NOT_KEPT, date},
     index::Index,
     layout::{IMAGES, RECORDS},
     packs::PackReader,
 };
 
 /// Returns the gaps that the notes name, and the one that the index shows. `scratch` is a free path.
-pub(crate) fn gaps(
+pub(super) fn gaps(
     destination: &Destination,
     number: u64,
     manifest: &Manifest,
@@ -34,7 +34,7 @@ pub(crate) fn gaps(
 }
 
 /// The gaps that a manifest lists, or else those that its notes name.
-pub(crate) fn stated(manifest: &Manifest) -> Vec<Gap> {
+pub(super) fn stated(manifest: &Manifest) -> Vec<Gap> {
     let noted = || manifest.summary.notes.iter().filter_map(|note| from_note(note)).collect();
     manifest.gaps.clone().unwrap_or_else(noted)
 }
