@@ -48,7 +48,7 @@ from line import (
 )
 from parts import RECIPES, Part
 from PIL import Image
-from records import Records, bits_shown  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
+from records import Records, bits_shown
 from relay import ACCESS_DENIED, SUCCESS, Relay
 
 PARTS = int(os.environ.get("LINESIDE_STATION_PARTS", 20))

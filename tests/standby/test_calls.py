@@ -10,7 +10,7 @@ from harness.engineer import Engineer
 from line import serves, verdict
 from pair import MEMBERS, NAME, metric, other
 from parts import RECIPES, Part
-from records import Records  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
+from records import Records
 
 pytestmark = pytest.mark.full
 

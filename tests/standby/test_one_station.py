@@ -9,7 +9,7 @@ from harness import ROOT, request
 from harness.engineer import Engineer
 from harness.lan import ADDRESSES, VIRTUAL_IP
 from pair import CAMERA, MEMBERS, NAME, other
-from records import Records  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
+from records import Records
 from test_calls import TRIGGER, start, triggers
 
 pytestmark = pytest.mark.full
