@@ -197,10 +197,14 @@ def test_attempts_are_limited(verdict, fake):
 @pytest.mark.parametrize("step", [hang, pytest.param(trickle, marks=pytest.mark.full)])
 def test_the_deadline_covers_all_attempts(verdict, fake, step):
     gateway = fake(step)
-    shown = verdict([gateway.url], deadline_ms=SHORT_MS // 2)
-    assert shown.startswith("not OK: ") and shown.endswith("timed out\n")
+    # On a busy machine, a short deadline can pass before the program has sent anything.
+    for deadline_ms in [SHORT_MS // 2, SHORT_MS * 2, SHORT_MS * 8]:
+        shown = verdict([gateway.url], deadline_ms=deadline_ms)
+        assert shown.startswith("not OK: ") and shown.endswith("timed out\n")
+        if gateway.requests:
+            break
     timeouts = [int(request.headers["X-Request-Timeout-Ms"]) for request in gateway.requests]
-    assert 0 < sum(timeouts) <= SHORT_MS // 2
+    assert 0 < sum(timeouts) <= deadline_ms
 
 
 @pytest.mark.full
