@@ -129,6 +129,13 @@ impl HealthMonitor {
                 subject::NETWORK,
                 unreachable.check(roster.rows(), &indirect, self.gateway.is_some(), now),
             );
+            let outdated = self.addresses.outdated(now).into_iter().map(|message| Diagnostic {
+                severity: Severity::Problem,
+                about: subject::SOFTWARE.to_owned(),
+                model: None,
+                message,
+            });
+            self.publish(subject::SOFTWARE, outdated.collect());
             self.publish(subject::LINKS, slow_links.check(roster.rows(), &self.cluster_state.links(), now));
             if let Some(gateway) = &self.gateway {
                 self.publish(

@@ -8,6 +8,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
@@ -18,6 +19,9 @@ use crate::{Destination, link::Links, path_state::Paths};
 
 /// Capacity of the address map and of the failure map: twice a full cluster. The oldest entry is evicted first.
 pub(crate) const MEMBERS_MAX: usize = 512;
+
+/// For how long a member that is too old is reported after its last attempt to connect.
+const OUTDATED_FOR: Duration = Duration::from_secs(600);
 
 /// The known addresses of peers. Clones share their state, so all endpoints of a process see the same results.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +40,8 @@ struct Book {
     /// The last sequence number assigned in `members`.
     updates: u64,
     failures: BTreeMap<NodeId, FailedDial>,
+    /// The members that were rejected for their release: when last, and with which message.
+    outdated: BTreeMap<NodeId, (Instant, String)>,
 }
 
 /// The addresses of one member.
@@ -100,6 +106,26 @@ impl AddressBook {
         self.book().learn(member);
     }
 
+    /// Returns a message for each member that was recently rejected for its release, and has not been upgraded since.
+    #[must_use]
+    pub fn outdated(&self, now: Instant) -> Vec<String> {
+        let mut book = self.book();
+        book.outdated.retain(|_, (at, _)| now < *at + OUTDATED_FOR);
+        book.outdated.values().map(|(_, message)| message.clone()).collect()
+    }
+
+    pub(crate) fn is_outdated(&self, node: NodeId) -> bool {
+        self.book().outdated.contains_key(&node)
+    }
+
+    pub(crate) fn record_outdated(&self, node: NodeId, message: &str, now: Instant) {
+        let outdated = &mut self.book().outdated;
+        if outdated.insert(node, (now, message.to_owned())).is_none() {
+            tracing::warn!(%node, reason = message, "a member is rejected");
+        }
+        evict_oldest(outdated, |(at, _)| *at);
+    }
+
     /// Returns the working fallback address, if the announced address is unreachable.
     #[must_use]
     pub fn detour(&self, announced: Destination) -> Option<SocketAddr> {
@@ -156,6 +182,7 @@ impl AddressBook {
     pub(crate) fn record_greeting(&self, member: &MemberState, source: Option<SocketAddr>) {
         let mut book = self.book();
         book.failures.remove(&member.node);
+        book.outdated.remove(&member.node);
         let known = book.learn(member);
         if let Some(source) = source {
             // The source port is useless: a gateway's shards dial from ephemeral ports.

@@ -2,6 +2,9 @@
 
 use lineside_certs::PeerIdentity;
 use lineside_wire::{Fault, FaultCode, Greeting, PROTOCOL_VERSION};
+use tokio::time::Instant;
+
+use crate::AddressBook;
 
 /// The oldest release whose members can be in a cluster with this one.
 const RELEASE_MIN: [u32; 3] = [0, 7, 0];
@@ -10,8 +13,13 @@ const RELEASE_MIN: [u32; 3] = [0, 7, 0];
 ///
 /// # Errors
 /// The protocol version or the cluster differs, the member state does not match the certificate, or its release is
-/// too old.
-pub(crate) fn check(theirs: Greeting, own: &Greeting, peer: &PeerIdentity) -> Result<Greeting, Fault> {
+/// too old, which `book` then remembers.
+pub(crate) fn check(
+    theirs: Greeting,
+    own: &Greeting,
+    peer: &PeerIdentity,
+    book: &AddressBook,
+) -> Result<Greeting, Fault> {
     let reject = |text: String| Err(Fault::new(FaultCode::PermissionDenied, text));
     if theirs.protocol != PROTOCOL_VERSION {
         return reject(format!(
@@ -36,10 +44,14 @@ pub(crate) fn check(theirs: Greeting, own: &Greeting, peer: &PeerIdentity) -> Re
         Some(_) if !peer.role.is_member() => {
             reject(format!("the role {} cannot be a cluster member", peer.role))
         }
-        Some(member) if is_too_old(&member.software) => reject(format!(
-            "{} runs Lineside {}, and members of this release need 0.7.0 or later: upgrade it",
-            member.name, member.software
-        )),
+        Some(member) if is_too_old(&member.software) => {
+            let text = format!(
+                "{} runs Lineside {}, and members of this release need 0.7.0 or later: upgrade it",
+                member.name, member.software
+            );
+            book.record_outdated(member.node, &text, Instant::now());
+            reject(text)
+        }
         Some(_) | None => Ok(theirs),
     }
 }

@@ -443,9 +443,9 @@ impl Dispatcher {
 
     fn hello(&mut self, id: RequestId, params: &[u8]) {
         let own = self.connection.presence.greeting();
-        let greeting = match decode_part(params)
-            .and_then(|theirs| greeting::check(theirs, &own, &self.connection.peer))
-        {
+        let greeting = match decode_part(params).and_then(|theirs| {
+            greeting::check(theirs, &own, &self.connection.peer, &self.connection.config.addresses)
+        }) {
             Ok(greeting) => greeting,
             Err(fault) => return self.reject(Some(id), &fault),
         };

@@ -57,7 +57,7 @@ pub mod subject {
     /// Two machines run with one identity.
     pub const IDENTITY: &str = "identity";
     /// Members run different versions of Lineside.
-    pub(crate) const SOFTWARE: &str = "software";
+    pub const SOFTWARE: &str = "software";
     /// A clock is wrong.
     pub const CLOCK: &str = "clock";
     /// No node serves a version.
@@ -222,10 +222,10 @@ pub fn diagnose(
     // Every member reports the same version mismatch. Keep the most severe report for each model.
     let mut seen_models = BTreeSet::new();
     found.retain(|report| report.about != subject::VERSIONS || seen_models.insert(report.model.clone()));
-    // Likewise, several members report the same station that is not running, and the same missing records.
+    // Likewise, several members report the same stopped station, missing records or outdated member.
     let mut seen_messages = BTreeSet::new();
     found.retain(|report| {
-        ![subject::STATIONS, subject::MISSING_RECORDS].contains(&report.about.as_str())
+        ![subject::STATIONS, subject::MISSING_RECORDS, subject::SOFTWARE].contains(&report.about.as_str())
             || seen_messages.insert(report.message.clone())
     });
     found
@@ -259,9 +259,9 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
             if is_from_trust_list && speaker != Some(row.node) {
                 continue;
             }
-            let unnamed = [subject::VERSIONS, subject::STATIONS, subject::MISSING_RECORDS];
+            let unnamed = [subject::VERSIONS, subject::STATIONS, subject::MISSING_RECORDS, subject::SOFTWARE];
             let diagnostic = if is_from_trust_list || unnamed.contains(&report.about.as_str()) {
-                // The message names the key, the nodes, the station or the keeper, so the reporting member is irrelevant.
+                // The message names the key, the nodes, the station or the member, so its reporter is irrelevant.
                 ClusterDiagnostic::problem(&report.about, report.message.clone())
             } else {
                 named(&report.about, &report.message)

@@ -53,6 +53,7 @@ impl Inner {
                 refusal: Refusal::Expired | Refusal::Revoked | Refusal::RetiredAuthority,
                 ..
             } => {}
+            DialError::NoGreeting { .. } if book.is_outdated(to.node) => {}
             _ if candidates.is_empty() => book.record_failure(to.node, vec![to.address], Instant::now()),
             _ => book.record_failure(to.node, candidates, Instant::now()),
         }
@@ -177,7 +178,8 @@ impl Inner {
         if theirs.cluster != own.cluster {
             return Err(DialError::OtherCluster { address, found: theirs.cluster, own: own.cluster });
         }
-        greeting::check(theirs, own, &peer.identity).map_err(|fault| no_greeting(fault.message))
+        greeting::check(theirs, own, &peer.identity, &self.context.config.addresses)
+            .map_err(|fault| no_greeting(fault.message))
     }
 
     /// Checks a peer against the current trust list, which may have changed since its handshake began.

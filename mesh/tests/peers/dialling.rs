@@ -3,10 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_certs::{Identity, Refusal, Subject};
-use lineside_mesh::{CallFailure, DialError, MTU_MAX, MeshConfig, testing::Seen};
+use lineside_mesh::{
+    CallFailure, DialError, MTU_MAX, MeshConfig,
+    testing::{Seen, TestPresence},
+};
 use lineside_testing::{PATIENCE, eventually, step_clock};
-use lineside_wire::{Role, wall_clock};
-use tokio::time::timeout;
+use lineside_wire::{MemberState, Role, wall_clock};
+use tokio::time::{Instant, timeout};
 
 use super::test_cluster::{Member, TestCluster, ping};
 
@@ -20,6 +23,33 @@ async fn another_cluster_is_refused_with_a_reason_on_both_sides() {
     assert!(matches!(refused, DialError::Refused { refusal: Refusal::UnknownAuthority, .. }), "{refused:?}");
     let unreachable = stranger.mesh.call(press.destination(), ping()).await;
     assert!(matches!(unreachable, Err(CallFailure::Unreachable { .. })), "{unreachable:?}");
+}
+
+#[tokio::test]
+async fn a_member_that_is_too_old_is_named_until_it_is_upgraded_whichever_side_dials() {
+    let cluster = TestCluster::new();
+    let identity = cluster.identity(Role::Node, "weld");
+    let weld = |software: &str| {
+        let state = MemberState::new(identity.node(), Role::Node, ([127, 0, 0, 1], 1).into());
+        let state = MemberState { name: "weld".to_owned(), software: software.to_owned(), ..state };
+        let presence = TestPresence::with(identity.cluster(), Some(state));
+        let config = MeshConfig::listening(([127, 0, 0, 1], 0).into());
+        Member::start_with(presence, Arc::clone(&identity), config).unwrap()
+    };
+    let (dialled, dialling, old) = (cluster.member("press"), cluster.member("paint"), weld("0.6.0"));
+    assert!(old.mesh.greet(dialled.mesh.local_addr(), None).await.is_err());
+    assert!(dialling.mesh.call(old.destination(), ping()).await.is_err());
+    assert_eq!(dialling.mesh.addresses().failure(identity.node()), None, "its address is not at fault");
+    let upgraded = weld("0.7.0");
+    for member in [dialled, dialling] {
+        let outdated = || member.mesh.addresses().outdated(Instant::now());
+        assert_eq!(
+            outdated(),
+            ["weld runs Lineside 0.6.0, and members of this release need 0.7.0 or later: upgrade it"]
+        );
+        upgraded.mesh.greet(member.mesh.local_addr(), None).await.unwrap();
+        assert!(outdated().is_empty());
+    }
 }
 
 #[tokio::test]

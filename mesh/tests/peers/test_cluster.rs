@@ -82,10 +82,18 @@ impl Member {
         identity: Arc<Identity>,
         config: MeshConfig,
     ) -> Result<Self, BindError> {
-        let (tell, seen) = mpsc::channel(256);
-        let held = Arc::new(OpenCalls::default());
         let cluster = identity.cluster();
         let presence = if as_member { TestPresence::of(&identity) } else { TestPresence::guest(cluster) };
+        Self::start_with(presence, identity, config)
+    }
+
+    pub(crate) fn start_with(
+        presence: TestPresence,
+        identity: Arc<Identity>,
+        config: MeshConfig,
+    ) -> Result<Self, BindError> {
+        let (tell, seen) = mpsc::channel(256);
+        let held = Arc::new(OpenCalls::default());
         let presence = Arc::new(presence.on_seen(move |seen| {
             assert!(
                 !matches!(&seen, Seen::Gossip(_, packet) if packet == POISON),
