@@ -85,8 +85,6 @@ cross-check:
 sdks *args="": build
     tests/sdks/run {{args}}
 
-alias compat := sdks
-
 # The Python client, the QUIC example and the programs of the Rust guide, against a cluster that loses a gateway. Arguments go to pytest.
 [group("suites: clients")]
 client *args="": build
