@@ -10,11 +10,11 @@ use std::{
     fs::File,
     io::{self, Read as _, Seek as _, SeekFrom, Write as _},
     path::Path,
-    sync::{Mutex, PoisonError},
     time::SystemTime,
 };
 
 use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId, Role};
+use parking_lot::Mutex;
 use serde::Serialize;
 use x509_parser::time::ASN1Time;
 
@@ -198,7 +198,7 @@ fn write(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<Option
         .collect::<Result<_, _>>()
         .map_err(io::Error::other)?;
     // Two threads that both rotate would drop the older file.
-    let _guard = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = WRITING.lock();
     let mut file = open(directory)?;
     if file.metadata()?.len() >= BYTES_MAX {
         std::fs::rename(directory.join(FILE), directory.join(OLDER_FILE))?;

@@ -27,7 +27,7 @@ mod web;
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, SystemTime},
 };
 
@@ -60,6 +60,7 @@ use crate::{
 };
 use files::Files;
 use keys::AuthorityKeys;
+use parking_lot::Mutex;
 use refusals::Refusals;
 use registry::Registry;
 
@@ -210,12 +211,12 @@ impl Authority {
     }
 
     fn passphrase(&self) -> Option<Zeroizing<String>> {
-        self.passphrase.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.passphrase.lock().clone()
     }
 
     fn keep_passphrase(&self, passphrase: Option<&str>) {
         let kept = passphrase.map(|passphrase| Zeroizing::new(passphrase.to_owned()));
-        *self.passphrase.lock().unwrap_or_else(PoisonError::into_inner) = kept;
+        *self.passphrase.lock() = kept;
     }
 }
 

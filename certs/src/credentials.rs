@@ -1,8 +1,9 @@
 //! The identity of a running process, which can change while connections are open.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{Clock, Identity};
@@ -65,7 +66,7 @@ impl Credentials {
     /// # Panics
     /// The new identity belongs to another member.
     pub fn change(&self, make: impl FnOnce(&Identity) -> Option<Arc<Identity>>) {
-        let _guard = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.changing.lock();
         let current = self.identity();
         let Some(identity) = make(&current) else { return };
         assert_eq!(

@@ -2,10 +2,11 @@
 
 use std::{
     io::{self, IsTerminal as _, Write},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use lineside_gateway::LogControl;
+use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter, Registry, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
 };
@@ -91,7 +92,7 @@ impl Control {
 
 impl LogControl for Control {
     fn level(&self) -> String {
-        self.level.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.level.lock().clone()
     }
 
     fn set_level(&self, directives: &str) -> Result<(), String> {
@@ -102,7 +103,7 @@ impl LogControl for Control {
                 .to_owned());
         }
         let filter = filter(directives).map_err(|error| error.to_string())?;
-        let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut level = self.level.lock();
         self.filter.reload(filter).map_err(|error| error.to_string())?;
         let before = std::mem::replace(&mut *level, directives.to_owned());
         drop(level);

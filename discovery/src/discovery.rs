@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use lineside_disk as disk;
 use lineside_wire::{ClusterId, MemberState, NodeId, wall_clock};
+use parking_lot::{Mutex, MutexGuard};
 use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, watch},
@@ -309,16 +310,16 @@ impl Shared {
 
     /// Locks the counters. Hold the guard only to copy them.
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counters.lock()
     }
 
     pub(crate) fn foreign(&self) -> MutexGuard<'_, BTreeMap<NodeId, SocketAddr>> {
-        self.foreign.lock().unwrap_or_else(PoisonError::into_inner)
+        self.foreign.lock()
     }
 
     /// Reserves a queue slot for a packet. Returns `false` if the sender is at its limit.
     fn try_reserve(&self, from: NodeId) -> bool {
-        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = self.queued.lock();
         let count = queued.entry(from).or_default();
         let admitted = *count < PACKETS_PER_MEMBER_MAX;
         *count += u32::from(admitted);
@@ -327,7 +328,7 @@ impl Shared {
 
     /// Releases a slot from [`Self::try_reserve`].
     pub(crate) fn release(&self, from: NodeId) {
-        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = self.queued.lock();
         if let Some(count) = queued.get_mut(&from) {
             *count -= 1;
             if *count == 0 {
@@ -356,6 +357,6 @@ mod tests {
         assert!(shared.try_reserve(loud) && !shared.try_reserve(loud));
         (0..PACKETS_PER_MEMBER_MAX).for_each(|_| shared.release(loud));
         shared.release(quiet);
-        assert!(shared.queued.lock().unwrap().is_empty());
+        assert!(shared.queued.lock().is_empty());
     }
 }

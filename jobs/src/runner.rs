@@ -5,7 +5,7 @@ mod scheduler;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
         mpsc,
     },
@@ -14,6 +14,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::{AbortHandle, JoinSet},
@@ -328,8 +329,8 @@ impl Drop for Lease {
     }
 }
 
-fn locked(held: &Mutex<BTreeSet<Ticket>>) -> std::sync::MutexGuard<'_, BTreeSet<Ticket>> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked(held: &Mutex<BTreeSet<Ticket>>) -> MutexGuard<'_, BTreeSet<Ticket>> {
+    held.lock()
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use lineside_certs::PeerIdentity;
 use lineside_wire::NodeId;
+use parking_lot::Mutex;
 
 /// Limit on a peer's partially received payloads, across all its connections: four of the maximum size.
 const RECEIVING_BYTES_MAX: usize = 256 << 20;
@@ -74,7 +75,7 @@ impl PayloadBudgets {
     /// Returns a peer's budget and prunes unused ones. Runs once per connection, so a scan under the lock is
     /// acceptable.
     pub(crate) fn for_peer(&self, peer: &PeerIdentity) -> PayloadBudget {
-        let mut budgets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.0.lock();
         let known = budgets.get(&peer.node).and_then(Weak::upgrade);
         let count = ByteCount(known.unwrap_or_default());
         budgets.retain(|_, budget| budget.strong_count() > 0);
@@ -131,6 +132,6 @@ mod tests {
     fn peers_that_are_gone_are_forgotten() {
         let budgets = PayloadBudgets::default();
         (0..200).for_each(|n| drop(budgets.for_peer(&peer(n, Role::Client))));
-        assert!(budgets.0.lock().unwrap().len() <= 2);
+        assert!(budgets.0.lock().len() <= 2);
     }
 }

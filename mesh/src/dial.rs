@@ -1,14 +1,10 @@
 //! Coalesces concurrent dials to one target, and applies exponential backoff after failures.
 
-use std::{
-    collections::HashMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, Shared};
 use lineside_wire::{NodeId, backoff};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{DialError, config::Timing, peer::Peer};
@@ -46,7 +42,7 @@ fn backoff_after(failures: u32, timing: &Timing) -> Duration {
 
 impl Dials {
     fn states(&self) -> MutexGuard<'_, HashMap<Target, State>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the dial in flight, or starts one.

@@ -3,11 +3,9 @@
 //! Only addresses validated by QUIC Retry count towards the per-address limit. Otherwise spoofed packets could lock a
 //! victim out.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     address::Origin,
@@ -34,7 +32,7 @@ pub(crate) struct HandshakeGuard {
 
 impl Handshakes {
     fn lock(&self) -> MutexGuard<'_, HandshakeCounts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the number of handshakes in progress.

@@ -18,7 +18,7 @@ mod tests;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::Waker,
@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use crate::PathKind;
 pub use forecast::{Demand, Forecast};
 use pacer::Pacer;
+use parking_lot::Mutex;
 use queue::{Decision, Queue, Ticket};
 use responses::Responses;
 
@@ -72,7 +73,7 @@ impl Links {
 
     /// Notes that this machine serves calls, so that incoming model transfers leave room for the next.
     pub fn note_calls(&self) {
-        lock(&self.pacer).last_call_at = Some(Instant::now());
+        self.pacer.lock().last_call_at = Some(Instant::now());
     }
 }
 
@@ -152,13 +153,13 @@ impl Link {
     /// Predicts what becomes of a call that is made now.
     #[must_use]
     pub fn forecast(&self, demand: &Demand, now: Instant) -> Forecast {
-        lock(&self.state).forecast(demand, now)
+        self.state.lock().forecast(demand, now)
     }
 
     /// Returns when the peer last acknowledged a slice of any transfer.
     #[must_use]
     pub fn acknowledged_at(&self) -> Option<Instant> {
-        lock(&self.state).queue.meter.delivered_at()
+        self.state.lock().queue.meter.delivered_at()
     }
 
     /// Returns for how long large responses have been arriving, in total. Other responses may have waited meanwhile.
@@ -181,11 +182,11 @@ impl Link {
 
     /// Notes a part from the peer. The acknowledgements and the result of the next one must not wait behind responses.
     pub(crate) fn note_part(&self) {
-        lock(&self.state).queue.last_part_at = Some(Instant::now());
+        self.state.lock().queue.last_part_at = Some(Instant::now());
     }
 
     fn statistics(&self, node: NodeId) -> LinkStatistics {
-        let State { queue, responses, rejections, .. } = &*lock(&self.state);
+        let State { queue, responses, rejections, .. } = &*self.state.lock();
         let rate = queue.meter.rate().or(responses.arrivals.meter.rate());
         LinkStatistics {
             node,
@@ -199,7 +200,7 @@ impl Link {
 
     /// Changes the state, and passes the decisions that follow to their senders.
     fn update<T>(&self, change: impl FnOnce(&mut State, Instant) -> T) -> T {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let now = Instant::now();
         let result = change(&mut state, now);
         let mut rejected = state.queue.sweep(now).into_iter();
@@ -221,8 +222,4 @@ impl State {
             if demand.has_large_payload() { self.queue.forecast(demand, now) } else { Forecast::default() };
         if demand.has_large_response() { self.responses.extend(request, demand, now) } else { request }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

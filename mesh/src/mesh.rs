@@ -9,7 +9,7 @@ pub(crate) mod tls_config;
 use std::{
     convert::Infallible,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -45,6 +45,7 @@ use crate::{
 };
 use accept::Admission;
 use closed_ports::ClosedPorts;
+use parking_lot::Mutex;
 use secondary_endpoint::SecondaryEndpoint;
 use tls_config::DialConfig;
 

@@ -5,12 +5,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::SocketAddr,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{OnceLock, Weak},
     time::Duration,
 };
 
 use lineside_certs::roles;
 use lineside_wire::{NodeId, method, timing};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Semaphore, broadcast, watch},
@@ -113,7 +114,7 @@ impl fmt::Debug for Paths {
 
 impl Paths {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn is_undialable(&self, node: NodeId) -> bool {

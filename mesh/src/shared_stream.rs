@@ -7,15 +7,13 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     pin::pin,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     task::{Context, Poll, Waker},
 };
 
 use bytes::Bytes;
 use lineside_wire::{CancelParams, EncodedFrame, RequestId, method};
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{SendStream, WriteError};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
@@ -147,8 +145,7 @@ impl SharedStream {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // The state is consistent between any two statements, so poisoning is harmless.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn reason(&self) -> String {

@@ -14,7 +14,7 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering, fence},
     },
     thread,
@@ -29,6 +29,7 @@ use lineside_node_runtime::{
     run_budget::CONTENDED,
 };
 use lineside_wire::{Executed, Fault, FaultCode, ModelName, NodeId, RunReport};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tracing::error;
 
@@ -134,7 +135,7 @@ impl Slot {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -28,7 +28,7 @@ use std::{
     os::{fd::AsFd as _, unix::net::UnixStream},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -46,6 +46,7 @@ use lineside_node_runtime::backend::{
     providers::{is_device, shares_cores},
 };
 use lineside_wire::{Isolation as WireIsolation, ModelInfo, ModelState, Tensor};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -140,7 +141,7 @@ impl Isolation {
 
     /// Applies the other nodes' current isolation reports, keyed by model hash.
     pub(crate) fn apply_reports(&self, reports: &[(String, WireIsolation)]) {
-        let killers = self.state().verdicts.apply_reports(reports, Instant::now());
+        let killers = self.state.lock().verdicts.apply_reports(reports, Instant::now());
         for sha256 in &killers {
             let exit_reason = self.of(sha256).and_then(|status| status.killed_by).unwrap_or_default();
             self.persist(sha256, Path::new(""), exit_reason);
@@ -170,12 +171,12 @@ impl Isolation {
     }
 
     fn of(&self, sha256: &str) -> Option<WireIsolation> {
-        self.state().verdicts.of(sha256, Instant::now())
+        self.state.lock().verdicts.of(sha256, Instant::now())
     }
 
     /// Records that an input crashed a model's isolated process.
     fn killed(&self, sha256: &str, model: &Path, end: &str) {
-        if self.state().verdicts.convict(sha256, end) {
+        if self.state.lock().verdicts.convict(sha256, end) {
             self.persist(sha256, model, end.to_owned());
             (self.changed)();
         }
@@ -197,15 +198,11 @@ impl Isolation {
         let _ = self.wake.try_send(());
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Moves models into or out of isolation as the verdicts require, and returns when to check again.
     fn reconcile(&self) -> Option<Instant> {
         let now = Instant::now();
         let (moves, next) = {
-            let State { verdicts, loads } = &mut *self.state();
+            let State { verdicts, loads } = &mut *self.state.lock();
             loads.retain(|load| load.sessions.iter().any(|session| session.strong_count() > 0));
             let needs_isolation = |load: &Load| verdicts.of(&load.options.sha256, now).is_some();
             let is_misplaced =
@@ -336,7 +333,7 @@ impl Backend for Isolation {
             is_isolated: AtomicBool::new(isolate),
             sessions: exchanges,
         };
-        self.state().loads.push(Arc::new(load));
+        self.state.lock().loads.push(Arc::new(load));
         // The verdict may have changed while the model was being opened.
         self.wake();
         Ok(OpenedSessions { sessions, ..opened })

@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -19,6 +19,7 @@ use lineside_wire::{
     Fault, FaultCode, LoadCounts, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion,
     SharedPipeline, StatisticsParams, UsedModel,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::model::Model;
@@ -170,7 +171,7 @@ impl LoadedModels {
 
     /// Sets which versions must not respond. That applies at once, however long the loader is busy.
     pub(crate) fn set_withdrawn(&self, is_withdrawn: IsWithdrawn) {
-        let mut rule = self.is_withdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rule = self.is_withdrawn.lock();
         *rule = is_withdrawn;
         let is_outdated = |entry: &Entry| entry.is_withdrawn != entry.is_among(&rule);
         if self.table.load().values().flat_map(BTreeMap::values).any(is_outdated) {
@@ -535,7 +536,7 @@ impl LoadedModels {
 
     /// Inserts `entry`, removes the versions in `retire`, and returns the model that the entry replaces.
     fn put(&self, id: &VersionId, mut entry: Entry, retire: &[ModelVersion]) -> Option<Arc<Model>> {
-        let rule = self.is_withdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        let rule = self.is_withdrawn.lock();
         entry.is_withdrawn = entry.is_among(&rule);
         let before = self.table.rcu(|table| {
             // Checked inside the update, so that nothing is added after a concurrent close.

@@ -6,7 +6,7 @@ use std::{
     num::NonZeroUsize,
     path::PathBuf,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -29,6 +29,7 @@ use lineside_wire::{
     Fault, FaultCode, LoadCounts, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, SharedPipeline,
     versions::RolloutOutcome,
 };
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
 use crate::{

@@ -7,7 +7,7 @@
 
 use std::{
     io,
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
     thread,
 };
 
@@ -15,6 +15,7 @@ use crossbeam_channel::Sender;
 use lineside_mesh::Incoming;
 use lineside_node_repository::VersionId;
 use lineside_wire::{Executed, Fault, FaultCode, timing};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
@@ -205,18 +206,15 @@ impl PendingLoads {
                 state = self.lock();
                 continue;
             }
-            state = match state.parked.next_deadline() {
-                Some(next) => {
-                    let waited = self.changed.wait_timeout(state, next.saturating_duration_since(now));
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-                None => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
-            };
+            match state.parked.next_deadline() {
+                Some(next) => _ = self.changed.wait_for(&mut state, next.saturating_duration_since(now)),
+                None => self.changed.wait(&mut state),
+            }
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

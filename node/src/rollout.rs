@@ -19,7 +19,7 @@ pub(crate) mod verdicts;
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use arc_swap::ArcSwap;
@@ -41,6 +41,7 @@ use crate::statistics::now_ms;
 
 pub(crate) use decision::{Route, Side};
 pub(crate) use lineside_wire::versions::ABORTED;
+use parking_lot::{Mutex, MutexGuard};
 use verdicts::VerdictLabels;
 
 /// Maximum number of recorded rollouts. A node has a few models, and only the last few versions of each matter.
@@ -116,7 +117,7 @@ pub(crate) struct RunningRollout {
 
 impl RunningRollout {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Rollout> {
-        self.rollout.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rollout.lock()
     }
 
     /// Applies `event` to the rollout, and evaluates it.
@@ -216,7 +217,7 @@ impl Rollouts {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     fn save(&self, known: &Known) {

@@ -17,12 +17,10 @@ mod idle;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::idle::IdleSessions;
@@ -123,12 +121,12 @@ impl<J> Scheduler<J> {
 
     /// Parks a request until it `is_ready`. Only a session's thread may call this, before its next [`Self::next`].
     pub(crate) fn park(&self, waiting: WaitingRequest<J>, is_ready: fn(&J) -> bool) {
-        lock(&self.parked).push((waiting, is_ready));
+        self.parked.lock().push((waiting, is_ready));
     }
 
     /// Takes the first parked request that is ready, and returns whether others remain.
     fn take_parked(&self) -> (Option<WaitingRequest<J>>, bool) {
-        let mut parked = lock(&self.parked);
+        let mut parked = self.parked.lock();
         let ready = parked.iter().position(|(waiting, is_ready)| is_ready(&waiting.job));
         (ready.map(|at| parked.remove(at).0), !parked.is_empty())
     }
@@ -141,13 +139,13 @@ impl<J> Scheduler<J> {
 
     /// Unblocks the next request of `sequence`, after the previous one has finished.
     pub(crate) fn advance_sequence(&self, sequence: &SequenceId) {
-        lock(&self.batcher).advance_sequence(sequence);
+        self.batcher.lock().advance_sequence(sequence);
         self.idle.wake_one();
     }
 
     /// Limits batches to `rows`, and returns whether that lowers the limit.
     pub(crate) fn limit_batch_size(&self, rows: u64) -> bool {
-        let mut batcher = lock(&self.batcher);
+        let mut batcher = self.batcher.lock();
         let before = batcher.rules().max_size;
         batcher.limit_batch_size(rows);
         batcher.rules().max_size < before
@@ -157,7 +155,7 @@ impl<J> Scheduler<J> {
         let Some(mut batcher) = self.try_fill() else {
             return SweepResult { removed: Vec::new(), next: None, again: true };
         };
-        let (mut removed, mut parked) = (batcher.remove(&mut predicate), lock(&self.parked));
+        let (mut removed, mut parked) = (batcher.remove(&mut predicate), self.parked.lock());
         for (waiting, _) in parked.extract_if(.., |(waiting, _)| predicate(&waiting.job, &waiting.meta)) {
             waiting.meta.sequence.iter().for_each(|sequence| batcher.advance_sequence(sequence));
             removed.push(waiting);
@@ -174,24 +172,20 @@ impl<J> Scheduler<J> {
 
     /// Locks the batcher and drains the channel into it. The lock is held for microseconds.
     fn filled(&self) -> MutexGuard<'_, Batcher<J>> {
-        let mut batcher = lock(&self.batcher);
+        let mut batcher = self.batcher.lock();
         self.fill(&mut batcher);
         batcher
     }
 
     /// Like [`Self::filled`], but returns `None` if another thread holds the lock.
     fn try_fill(&self) -> Option<MutexGuard<'_, Batcher<J>>> {
-        let mut batcher = match self.batcher.try_lock() {
-            Ok(batcher) => batcher,
-            Err(TryLockError::Poisoned(batcher)) => batcher.into_inner(),
-            Err(TryLockError::WouldBlock) => return None,
-        };
+        let mut batcher = self.batcher.try_lock()?;
         self.fill(&mut batcher);
         Some(batcher)
     }
 
     fn poll(&self) -> Next<J> {
-        let mut batcher = lock(&self.batcher);
+        let mut batcher = self.batcher.lock();
         if let Ok(first) = self.inbox.try_recv() {
             let second = self.inbox.try_recv();
             // An idle model's only call goes straight through.
@@ -242,9 +236,4 @@ impl Scheduler {
         // Giving up on a held lock would reject a neighbour's call whenever the flood's sessions take their next one.
         self.filled().shed_by(|job, _| job.permit.shed_rank(filter))
     }
-}
-
-/// Locks `mutex` and ignores poisoning, since no holder leaves inconsistent state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

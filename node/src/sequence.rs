@@ -19,11 +19,7 @@ mod state_tensor;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use lineside_node_repository::{
     Signature, clipped,
@@ -38,6 +34,7 @@ use tokio::time::Instant;
 use handle::Handles;
 use state_tensor::{StateTensor, fits};
 
+use parking_lot::{Mutex, MutexGuard};
 use run::HANDLE_BYTES_MAX;
 pub(crate) use run::SequenceRun;
 
@@ -354,7 +351,7 @@ impl Sequences {
     }
 
     fn kept(&self) -> MutexGuard<'_, KeptSequences> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 }
 

@@ -10,7 +10,7 @@ mod tokenize;
 
 use std::{
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -26,6 +26,7 @@ use lineside_wire::{
     ModelVersion, ModelsResult, NodeId, PayloadBuilder, RunReport, StatisticsParams, StatisticsResult,
     decode_part, method, shorten_models, timing,
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 

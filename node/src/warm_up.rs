@@ -1,13 +1,11 @@
 //! A version's run time on its warm-up input, by which balancers compare nodes without risking a request.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use lineside_mesh::Responder;
 use lineside_node_repository::settings::Warmup;
 use lineside_wire::{PayloadBuilder, timing::ProbeResult};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A result is reused for this multiple of its run time, so that probes take at most a tenth of one session.
@@ -33,16 +31,12 @@ impl WarmUp {
 
     /// Returns the last probe's run time, unless a new run is allowed.
     pub(crate) fn recent(&self, now: Instant) -> Option<Duration> {
-        let (ended_at, took) = (*self.last())?;
+        let (ended_at, took) = (*self.last.lock())?;
         (now < ended_at + took.saturating_mul(REUSE_FACTOR).clamp(REUSE_MIN, REUSE_MAX)).then_some(took)
     }
 
     pub(crate) fn record(&self, took: Duration, now: Instant) {
-        *self.last() = Some((now, took));
-    }
-
-    fn last(&self) -> MutexGuard<'_, Option<(Instant, Duration)>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.lock() = Some((now, took));
     }
 }
 

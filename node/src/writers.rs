@@ -7,13 +7,13 @@ use std::{
     collections::BTreeSet,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use notify::{
     Event, EventKind,
     event::{AccessKind, AccessMode, ModifyKind},
 };
+use parking_lot::Mutex;
 
 /// The most files that are tracked. A copy has a few open at a time.
 const FILES_MAX: usize = 4096;
@@ -28,7 +28,7 @@ impl Writers {
         if event.need_rescan() {
             return self.clear();
         }
-        let mut open = self.lock();
+        let mut open = self.0.lock();
         for path in &event.paths {
             match event.kind {
                 EventKind::Modify(ModifyKind::Data(_))
@@ -45,15 +45,11 @@ impl Writers {
     }
 
     pub(crate) fn contains(&self, file: &Path) -> bool {
-        self.lock().contains(file)
+        self.0.lock().contains(file)
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clear();
     }
 }
 

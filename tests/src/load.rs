@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use tokio::{
 
 use crate::{Addends, SumResponse, eventually};
 use caller::{Caller, Failure};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The pause between two calls of one caller. With a shorter one, the callers of concurrent tests saturate the cores
 /// and starve the models' threads, which have a lower priority.
@@ -109,7 +110,7 @@ pub struct Load {
 }
 
 fn locked(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
-    tally.lock().unwrap_or_else(PoisonError::into_inner)
+    tally.lock()
 }
 
 /// The load profile of one caller.

@@ -1,7 +1,5 @@
 //! The CA's side of enrolment and renewal.
 
-use std::sync::PoisonError;
-
 use lineside_wire::{Enrolled, JoinParams, RenewExpiredParams, RenewParams};
 use rcgen::PublicKeyData;
 use rustls_pki_types::CertificateDer;
@@ -121,7 +119,7 @@ impl Draft<'_> {
     /// Audits a rejection, subject to the rate limit. Discards the pending audit lines, whose changes did not take
     /// effect.
     pub(super) fn audit_refusal(&mut self, kind: Kind, line: Line) {
-        let mut refusals = self.authority.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.authority.refusals.lock();
         let suppressed = refusals.count(kind, seconds(self.now));
         self.lines = suppressed.map(|left_out| Line { left_out, ..line }).into_iter().collect();
     }

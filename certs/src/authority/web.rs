@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::PoisonError,
     time::{Duration, SystemTime},
 };
 
@@ -127,7 +126,7 @@ impl Draft<'_> {
         let csr = csr::read(&params.csr).map_err(|error| RenewRefusal::Request(error.to_string()))?;
         let (names, omitted) = self.web_names_of(params)?;
         let within = self.authority.lifetimes.member / RENEWAL_WINDOW_DIVISOR;
-        let mut recent = self.authority.web.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.authority.web.lock();
         if recent.is_rate_limited(peer.node, within, self.now) {
             return Err(RenewRefusal::TooOften { within });
         }
@@ -145,7 +144,7 @@ impl Draft<'_> {
         let leaf = CertificateDer::from(leaf);
         let parsed = ParsedCertificate::of(&leaf)
             .map_err(|_| AuthorityError::from(rcgen::Error::CouldNotParseCertificate))?;
-        let mut recent = self.authority.web.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.authority.web.lock();
         let shared = recent.assign(&names, peer.node, parsed.not_after, seconds(self.now));
         drop(recent);
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();

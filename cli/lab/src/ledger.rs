@@ -6,16 +6,14 @@
 mod book;
 mod sums;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
 pub use sums::{KindSums, Sums};
 
 use book::Book;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The outcome of one call, as its caller saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +59,7 @@ impl Ledger {
     }
 
     fn lock(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the start of a call. `kind` is one of the caller's few labels, such as `pure` or `stateful`; totals are

@@ -3,8 +3,9 @@
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     ops::Range,
-    sync::{Mutex, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 /// Below the ports that the kernel assigns to clients, and below those of the Python suites.
 const PORTS: Range<u16> = 12_000..20_000;
@@ -21,7 +22,7 @@ static RESERVED: Mutex<(Vec<TcpListener>, Range<u16>)> = Mutex::new((Vec::new(),
 /// A port that the kernel assigned could go to any other socket between a member's exit and its restart.
 #[must_use]
 pub fn reserved_address() -> SocketAddr {
-    let (locks, left) = &mut *RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let (locks, left) = &mut *RESERVED.lock();
     let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let is_free =
         |address: &SocketAddr| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();

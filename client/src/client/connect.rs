@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use lineside_wire::{
     ClusterId, Empty, Fault, FaultCode, Greeting, MemberRow, MemberState, MembersResult, NodeId,
     PROTOCOL_VERSION, method,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     net::{ToSocketAddrs, lookup_host},
     sync::Notify,
@@ -325,7 +326,7 @@ struct Peers {
 
 impl Peers {
     fn connections(&self) -> MutexGuard<'_, BTreeMap<NodeId, Connection>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()
     }
 }
 

@@ -6,12 +6,13 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         mpsc::{Receiver, SyncSender, TrySendError, sync_channel},
     },
     thread,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Minimum size of JSON that is offloaded, in bytes: about a millisecond of work.
@@ -75,7 +76,7 @@ fn start() -> Option<SyncSender<Work>> {
 
 fn run_worker(receiver: &Mutex<Receiver<Work>>) {
     loop {
-        let next = receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = receiver.lock().recv();
         let Ok(work) = next else { return };
         // The waiting caller panics instead of this thread.
         drop(catch_unwind(AssertUnwindSafe(work)));

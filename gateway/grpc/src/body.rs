@@ -3,7 +3,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -21,6 +21,7 @@ use lineside_gateway_core::{
     },
 };
 use lineside_wire::{Fault, FaultCode};
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
 use crate::{call_state::CallState, status};
@@ -48,21 +49,17 @@ impl CallMemory {
         Arc::new(Self { budget: Arc::clone(budget), state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn track_upload(&self, upload: Upload) {
-        self.state().upload = Some(upload);
+        self.state.lock().upload = Some(upload);
     }
 
     pub(super) fn upload(&self) -> UploadTimes {
-        self.state().upload.as_ref().map(Upload::times).unwrap_or_default()
+        self.state.lock().upload.as_ref().map(Upload::times).unwrap_or_default()
     }
 
     /// Reserves memory for received bytes.
     fn received(&self, bytes: usize) -> Result<(), Fault> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.received += bytes as u64;
         if let Some(upload) = &mut state.upload {
             upload.on_bytes(bytes, Instant::now());
@@ -81,14 +78,14 @@ impl CallMemory {
     /// # Errors
     /// Never in practice, since no further bytes are reserved.
     pub(super) fn take(&self) -> Result<(Reservation, u64), Fault> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let reserved = state.reserved.take().map_or_else(|| self.budget.reserve(0), Ok)?;
         Ok((reserved, std::mem::take(&mut state.received)))
     }
 
     /// Holds a reservation until the call ends.
     pub(super) fn keep(&self, more: Reservation) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match &mut state.reserved {
             Some(reserved) => reserved.join(more),
             none => *none = Some(more),

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -26,6 +26,7 @@ use lineside_gateway_core::{
 };
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
 use lineside_wire::{EngineInfo, ModelInfo, ModelState, TaskInfo};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{auto_route, now, state::Jobs, webhook};
@@ -210,8 +211,8 @@ impl RunningJobs {
         RunGuard(Arc::clone(self), number)
     }
 
-    fn starts(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, (Instant, u64)>> {
-        self.starts.lock().unwrap_or_else(PoisonError::into_inner)
+    fn starts(&self) -> MutexGuard<'_, BTreeMap<u64, (Instant, u64)>> {
+        self.starts.lock()
     }
 
     /// Returns how many running jobs the balancer may not have counted yet on these nodes. Models without nodes compete

@@ -1,10 +1,6 @@
 //! The jobs of one gateway: their store, replicator, brokers and webhook secret.
 
-use std::{
-    collections::BTreeSet,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use arc_swap::ArcSwap;
 use lineside_brokers::{BrokerStatus, Brokers};
@@ -14,6 +10,7 @@ use lineside_jobs::{
     Replicator, SqliteStore, Status, StoreError, now,
 };
 use lineside_wire::{ClusterId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{
         SetOnce,
@@ -187,13 +184,13 @@ impl Jobs {
         self.webhook_failures().current(Instant::now())
     }
 
-    pub(crate) fn webhook_failures(&self) -> std::sync::MutexGuard<'_, webhook::failures::Failures> {
-        self.webhook_failures.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn webhook_failures(&self) -> MutexGuard<'_, webhook::failures::Failures> {
+        self.webhook_failures.lock()
     }
 
     /// Returns a counter that increases with every change to a local job.
     pub fn changes(&self) -> u64 {
-        let mut change_counter = self.change_counter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut change_counter = self.change_counter.lock();
         let (count, changes) = &mut *change_counter;
         loop {
             match changes.try_recv() {
@@ -261,8 +258,8 @@ impl Jobs {
         is_new.then(|| KeyGuard { jobs: self, owner_and_key })
     }
 
-    fn locked_keys(&self) -> std::sync::MutexGuard<'_, BTreeSet<(Owner, String)>> {
-        self.locked_keys.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked_keys(&self) -> MutexGuard<'_, BTreeSet<(Owner, String)>> {
+        self.locked_keys.lock()
     }
 }
 

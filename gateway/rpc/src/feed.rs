@@ -9,7 +9,7 @@ mod traffic;
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use lineside_wire::{
     ActivityResult, EngineInfo, MembersResult, ModelInfo, NodeId, Standing, TaskInfo, TaskOutput, TaskSpec,
     versions::explain,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::{
@@ -176,7 +177,7 @@ impl Feed {
 
 /// Returns this gateway's model activity in the last hour.
 pub(crate) fn own_activity(services: &Services) -> ActivityResult {
-    let activity = services.feed.activity.lock().unwrap_or_else(PoisonError::into_inner);
+    let activity = services.feed.activity.lock();
     let models = activity.report(services.shared.metrics.totals(), Instant::now());
     let parts = services.shared.metrics.quality.recent(Instant::now());
     ActivityResult { models, jobs: services.jobs().map_or(0, |jobs| jobs.changes()), parts }
@@ -184,15 +185,15 @@ pub(crate) fn own_activity(services: &Services) -> ActivityResult {
 
 /// Returns this gateway's load, and its traffic in the last hour.
 pub(crate) fn own_report(services: &Services) -> GatewayLoad {
-    let traffic = services.feed.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+    let traffic = services.feed.traffic.lock();
     traffic.report(Reading::of(&services.shared.metrics))
 }
 
 fn all_activity(services: &Services) -> ClusterActivity {
     let mut all = own_activity(services);
-    all.add(services.feed.others.lock().unwrap_or_else(PoisonError::into_inner).clone());
+    all.add(services.feed.others.lock().clone());
     all.models.sort_by(|a, b| a.name.cmp(&b.name));
-    let others = services.feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let others = services.feed.others_traffic.lock().clone();
     ClusterActivity {
         inferences: all,
         traffic: traffic::merge(own_report(services).traffic.into_iter().chain(others)),
@@ -221,15 +222,8 @@ async fn publish(shard: &Shard) {
             refilled_at = now;
         }
         if TICK <= now - read_at {
-            let ends_minute = feed
-                .activity
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .tick(shared.metrics.totals(), now);
-            feed.traffic
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .tick(Reading::of(&shared.metrics), ends_minute);
+            let ends_minute = feed.activity.lock().tick(shared.metrics.totals(), now);
+            feed.traffic.lock().tick(Reading::of(&shared.metrics), ends_minute);
             read_at = now;
         }
         if !feed.is_watched() {
@@ -270,12 +264,12 @@ async fn poll_members(shard: &Shard) {
         let readings = async {
             let Some(management) = shard.cluster.management() else { return };
             let readings = management.readings(polled_at + POLL_TIMEOUT).await;
-            feed.machines.lock().unwrap_or_else(PoisonError::into_inner).add(readings, polled_at);
+            feed.machines.lock().add(readings, polled_at);
         };
         let redundancy = async {
             let Some(management) = shard.cluster.management() else { return };
             let losses = management.redundancy(polled_at + POLL_TIMEOUT, shard.shared.now_ms() / 1000).await;
-            *feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner) = losses;
+            *feed.redundancy.lock() = losses;
         };
         let gateways = async {
             // Read in the same round as the other gateways, so that their shares are comparable.
@@ -287,14 +281,13 @@ async fn poll_members(shard: &Shard) {
                 load.traffic.clear();
                 (*node, load)
             };
-            *feed.gateways.lock().unwrap_or_else(PoisonError::into_inner) =
-                others.iter().chain([&own]).map(totals).collect();
-            *feed.others_traffic.lock().unwrap_or_else(PoisonError::into_inner) =
+            *feed.gateways.lock() = others.iter().chain([&own]).map(totals).collect();
+            *feed.others_traffic.lock() =
                 traffic::merge(others.into_iter().flat_map(|(_, report)| report.traffic));
         };
         let (others, (), (), ()) =
             tokio::join!(shard.cluster.activity(polled_at + POLL_TIMEOUT), readings, redundancy, gateways);
-        *feed.others.lock().unwrap_or_else(PoisonError::into_inner) = others;
+        *feed.others.lock() = others;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -324,10 +317,9 @@ impl Snapshot {
         let list = summarise_members(list);
         let upstreams = UpstreamReport::of(&shard.shared.routing, &*shard.cluster);
         let machines = &shard.services.feed.machines;
-        let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).report(Instant::now());
-        let redundancy =
-            Section::new(&*shard.services.feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner));
-        let gateways = shard.services.feed.gateways.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let machines = machines.lock().report(Instant::now());
+        let redundancy = Section::new(&*shard.services.feed.redundancy.lock());
+        let gateways = shard.services.feed.gateways.lock().clone();
         Self {
             path: Section::new(&RequestPath::of(shard, gateways)),
             machines: Section::new(&machines),

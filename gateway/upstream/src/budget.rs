@@ -26,7 +26,7 @@ use std::{
     collections::BTreeMap,
     hash::{BuildHasher as _, RandomState},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
@@ -42,6 +42,7 @@ use exchange::Exchange;
 pub use exchange::Member;
 use ledger::{Day, Ledger, LedgerId, Now, Record, Revision};
 pub use messages::{BorrowParams, BorrowResult};
+use parking_lot::Mutex;
 pub use share::Host;
 pub use usage::Usage;
 
@@ -126,7 +127,7 @@ struct Demand<'a>(&'a Budget, Usage);
 impl Budgets {
     /// Returns the budget of this upstream, with these limits in force. A name keeps its counts across reloads.
     pub fn of(&self, upstream: &UpstreamConfig) -> Arc<Budget> {
-        let mut budgets = lock(&self.by_upstream);
+        let mut budgets = self.by_upstream.lock();
         let create = || Arc::new(Budget::new(Arc::clone(&self.shared), None));
         let budget = budgets.entry(upstream.name.clone()).or_insert_with(create);
         budget.update(|exchange, _| exchange.ledger.configure(upstream.budget.clone()));
@@ -162,7 +163,7 @@ impl Budget {
 
     /// Whether tokens are limited, so that a generation needs an upper bound.
     pub(crate) fn limits_tokens(&self) -> bool {
-        lock(&self.exchange).ledger.config().tokens_per_day.is_some()
+        self.exchange.lock().ledger.config().tokens_per_day.is_some()
     }
 
     /// Whether requests are being rejected for lack of budget.
@@ -173,7 +174,7 @@ impl Budget {
     pub fn status(&self) -> BudgetStatus {
         let mut status = self.at_present(|exchange, now| exchange.status(now));
         if Usage::is_limited(&status.limits) {
-            status.problem = lock(&self.shared.disk_error).clone().or(status.problem);
+            status.problem = self.shared.disk_error.lock().clone().or(status.problem);
         }
         status
     }
@@ -184,7 +185,7 @@ impl Budget {
 
     /// Runs `work` on today's state.
     fn at_present<T>(&self, work: impl FnOnce(&mut Exchange, Now) -> T) -> T {
-        let mut exchange = lock(&self.exchange);
+        let mut exchange = self.exchange.lock();
         let now = self.shared.now();
         exchange.advance(now);
         work(&mut exchange, now)
@@ -225,8 +226,8 @@ impl Budget {
     /// Waits until `revision` is on the disk.
     async fn saved(&self, revision: Revision) -> Result<(), String> {
         let outcome = || {
-            let is_saved = lock(&self.exchange).ledger.is_saved(revision);
-            if is_saved { Some(Ok(())) } else { lock(&self.shared.disk_error).clone().map(Err) }
+            let is_saved = self.exchange.lock().ledger.is_saved(revision);
+            if is_saved { Some(Ok(())) } else { self.shared.disk_error.lock().clone().map(Err) }
         };
         let late = || Err(format!("the budget was not written within {SAVE_TIMEOUT:?}: check the disk"));
         self.wait(SAVE_TIMEOUT, outcome).await.unwrap_or_else(late)
@@ -262,7 +263,7 @@ impl Drop for BudgetReservation {
 
 impl Drop for Demand<'_> {
     fn drop(&mut self) {
-        lock(&self.0.exchange).remove_demand(self.1);
+        self.0.exchange.lock().remove_demand(self.1);
     }
 }
 
@@ -279,8 +280,4 @@ impl Shared {
         let host = opened.map(|opened| opened.host.clone());
         Exchange::new(Ledger::new(record, host, opened.and_then(|opened| opened.lost), now))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,14 +1,11 @@
 //! An upstream's key and trusted CAs. They are read off the network threads, and again when their files change.
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use http::HeaderValue;
 use lineside_disk::FileWorker;
 use lineside_http::{ClientOptions, ServiceClient};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::{UpstreamFailure, config::UpstreamConfig, error::CallFailure};
@@ -56,7 +53,7 @@ impl CredentialCache {
 
     /// The result of the last reading, if there was one.
     pub(crate) fn cached(&self) -> Option<Loaded> {
-        self.state().loaded.clone()
+        self.state.lock().loaded.clone()
     }
 
     pub(crate) async fn get(self: &Arc<Self>) -> Loaded {
@@ -65,7 +62,7 @@ impl CredentialCache {
             return self.cached().unwrap_or_else(|| self.refresh());
         }
         let (cached, is_due) = {
-            let (mut state, now) = (self.state(), Instant::now());
+            let (mut state, now) = (self.state.lock(), Instant::now());
             let is_due = state.refresh_at.is_none_or(|at| at <= now);
             if is_due {
                 state.refresh_at = Some(now + REFRESH_INTERVAL);
@@ -88,7 +85,7 @@ impl CredentialCache {
     /// Blocks.
     fn refresh(&self) -> Loaded {
         let loaded = self.load();
-        self.state().loaded = Some(loaded.clone());
+        self.state.lock().loaded = Some(loaded.clone());
         loaded
     }
 
@@ -108,10 +105,6 @@ impl CredentialCache {
             }
         };
         Ok(Arc::new(Credentials { client, authorization }))
-    }
-
-    fn state(&self) -> MutexGuard<'_, CacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

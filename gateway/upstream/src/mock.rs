@@ -1,13 +1,10 @@
 //! A scripted HTTP server on loopback, for tests.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName};
 use lineside_testing::PATIENCE;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
     net::TcpListener,
@@ -113,10 +110,10 @@ impl Mock {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = Arc::clone(&shared);
                 connections.spawn(async move {
-                    state.lock().unwrap().connections += 1;
-                    state.lock().unwrap().open_connections += 1;
+                    state.lock().connections += 1;
+                    state.lock().open_connections += 1;
                     serve(stream, &state).await;
-                    state.lock().unwrap().open_connections -= 1;
+                    state.lock().open_connections -= 1;
                 });
             }
         });
@@ -139,16 +136,16 @@ impl Mock {
     }
 
     pub(crate) fn requests(&self) -> Vec<MockRequest> {
-        self.state.lock().unwrap().requests.clone()
+        self.state.lock().requests.clone()
     }
 
     /// Connections accepted so far.
     pub(crate) fn connections(&self) -> usize {
-        self.state.lock().unwrap().connections
+        self.state.lock().connections
     }
 
     pub(crate) fn open_connections(&self) -> usize {
-        self.state.lock().unwrap().open_connections
+        self.state.lock().open_connections
     }
 }
 
@@ -166,7 +163,7 @@ pub(crate) async fn serve(
     loop {
         let request = read_request(&mut stream).await?;
         let response = {
-            let mut state = state.lock().unwrap();
+            let mut state = state.lock();
             state.requests.push(request);
             if state.responses.len() > 1 {
                 state.responses.pop_front()

@@ -2,10 +2,11 @@
 
 use std::{
     fmt::Display,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU32},
+    sync::{Arc, atomic::AtomicU32},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -139,7 +140,7 @@ impl Upstream {
     }
 
     pub(crate) fn extensions(&self) -> MutexGuard<'_, Option<Arc<Extensions>>> {
-        self.extensions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.extensions.lock()
     }
 
     /// Takes in the response to `GET /v2`.
@@ -152,11 +153,11 @@ impl Upstream {
     }
 
     pub(crate) fn admission(&self) -> MutexGuard<'_, Admission> {
-        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admission.lock()
     }
 
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counters.lock()
     }
 }
 

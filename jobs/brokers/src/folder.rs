@@ -24,12 +24,7 @@ mod results;
 mod source;
 mod watch;
 
-use std::{
-    convert::Infallible,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use lineside_disk::FileWorker;
 use lineside_wire::display::printable;
@@ -191,7 +186,7 @@ impl Folder {
         loop {
             // Capacity is reserved first, so that no file is claimed only to wait here.
             let permit = sender.reserve().await.map_err(link_error)?;
-            let next = lock(&self.0.processor.watch).next(Instant::now().into_std());
+            let next = self.0.processor.watch.lock().next(Instant::now().into_std());
             let Some(file) = next else {
                 self.0.may_take.notified().await;
                 continue;
@@ -212,7 +207,7 @@ impl Folder {
     /// Polls recently moved files for changes: neither a scan nor an event covers `done` and `failed`.
     async fn recheck(&self) -> Result<Infallible, LinkError> {
         loop {
-            let is_idle = lock(&self.0.processor.tracked).is_empty();
+            let is_idle = self.0.processor.tracked.lock().is_empty();
             if is_idle {
                 self.0.has_moved.notified().await;
                 continue;
@@ -236,7 +231,7 @@ impl Folder {
             self.0.has_moved.notify_one();
         }
         loop {
-            let next = lock(&self.0.processor.audits).pop_last();
+            let next = self.0.processor.audits.lock().pop_last();
             let Some((is_suspect, _, name)) = next else {
                 self.0.has_scanned.notified().await;
                 continue;
@@ -270,7 +265,7 @@ impl Link for Folder {
     }
 
     async fn set_paused(&self, is_paused: bool) -> Result<(), LinkError> {
-        lock(&self.0.processor.watch).is_paused = is_paused;
+        self.0.processor.watch.lock().is_paused = is_paused;
         self.0.may_take.notify_one();
         Ok(())
     }
@@ -300,8 +295,4 @@ impl Link for Folder {
 
 fn link_error(error: impl std::fmt::Display) -> LinkError {
     LinkError(error.to_string())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,13 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{BrokerConfig, Kind};
@@ -93,12 +91,12 @@ struct Occurrences {
 
 impl Health {
     pub(crate) fn set_connected(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.is_connected, state.link_error) = (true, None);
     }
 
     pub(crate) fn set_disconnected(&self, why: String) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.is_connected, state.link_error) = (false, Some(why));
         // The next connection reports any problems that persist.
         state.problems.retain(|key, _| *key == SPARKPLUG_PROBLEM);
@@ -107,24 +105,24 @@ impl Health {
     /// Sets or clears a problem that delays or loses requests, one for each key. Problems are cleared when the
     /// connection is lost.
     pub(crate) fn problem(&self, key: &'static str, message: Option<String>) {
-        set(&mut self.state().problems, key, message);
+        set(&mut self.state.lock().problems, key, message);
     }
 
     /// Sets or clears a warning, one for each key. Warnings outlive the connection.
     pub(crate) fn warn(&self, key: &'static str, message: Option<String>) {
-        set(&mut self.state().warnings, key, message);
+        set(&mut self.state.lock().warnings, key, message);
     }
 
     /// Records one occurrence of an incident.
     pub(crate) fn report(&self, incident: Incident, why: String) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.incidents.get(&incident).filter(|known| known.is_shown());
         let count = before.map_or(0, |known| known.count) + 1;
         state.incidents.insert(incident, Occurrences { count, latest: why, latest_at: Instant::now() });
     }
 
     pub(crate) fn status(&self, config: &BrokerConfig) -> BrokerStatus {
-        let state = self.state();
+        let state = self.state.lock();
         let mut problems: Vec<_> = state.problems.values().cloned().collect();
         let mut warnings: Vec<_> = state.warnings.values().cloned().collect();
         for (incident, known) in state.incidents.iter().filter(|(_, known)| known.is_shown()) {
@@ -143,10 +141,6 @@ impl Health {
             answered: self.answered.load(Relaxed),
             unwanted: self.unwanted.load(Relaxed),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

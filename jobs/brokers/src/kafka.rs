@@ -9,11 +9,7 @@
 
 mod login;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use krafka::{
@@ -23,6 +19,7 @@ use krafka::{
     error::ErrorCode,
     producer::Producer,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc::{self, Receiver, Sender},
@@ -266,21 +263,17 @@ impl Address {
 impl Kafka {
     /// Whether the topic and the partition exist. The producer would wait a minute for them to appear.
     async fn exists(&self, address: &Address) -> Result<bool, KrafkaError> {
-        if self.missing().get(&address.topic).is_some_and(|since| since.elapsed() < MISSING_TOPIC_TTL) {
+        if self.missing.lock().get(&address.topic).is_some_and(|since| since.elapsed() < MISSING_TOPIC_TTL) {
             return Ok(false);
         }
         let metadata = self.consumer.fetch_metadata(Some(&address.topic)).await?;
         let partitions = metadata.topics.first().map_or(0, TopicInfo::partition_count);
         if partitions == 0 {
-            let mut missing = self.missing();
+            let mut missing = self.missing.lock();
             missing.retain(|_, since| since.elapsed() < MISSING_TOPIC_TTL);
             missing.insert(address.topic.clone(), Instant::now());
         }
         Ok(usize::try_from(address.partition.unwrap_or(0)).is_ok_and(|partition| partition < partitions))
-    }
-
-    fn missing(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,11 +6,7 @@
 mod connection;
 mod timeouts;
 
-use std::{
-    error::Error as _,
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{error::Error as _, sync::Arc, time::Duration};
 
 use async_nats::jetstream::{
     Context,
@@ -21,6 +17,7 @@ use async_nats::jetstream::{
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use lineside_wire::ClusterId;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::{Instant, sleep};
 
 use self::timeouts::Timeouts;
@@ -85,12 +82,12 @@ impl Nats {
         }
     }
 
-    fn link(&self) -> std::sync::RwLockReadGuard<'_, Link> {
-        self.link.read().unwrap_or_else(PoisonError::into_inner)
+    fn link(&self) -> RwLockReadGuard<'_, Link> {
+        self.link.read()
     }
 
-    fn link_mut(&self) -> std::sync::RwLockWriteGuard<'_, Link> {
-        self.link.write().unwrap_or_else(PoisonError::into_inner)
+    fn link_mut(&self) -> RwLockWriteGuard<'_, Link> {
+        self.link.write()
     }
 
     /// Switches to different servers or addresses. The old connection is used until the new one works.

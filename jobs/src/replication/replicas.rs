@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -18,6 +18,7 @@ use std::{
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lineside_wire::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{ReplicaStore, ReplicationError, ReplicationStatus, rules::END_RETENTION};
@@ -340,8 +341,8 @@ impl Replicas {
         self.own
     }
 
-    fn withdrawn(&self) -> std::sync::MutexGuard<'_, Vec<JobId>> {
-        self.withdrawn.lock().unwrap_or_else(PoisonError::into_inner)
+    fn withdrawn(&self) -> MutexGuard<'_, Vec<JobId>> {
+        self.withdrawn.lock()
     }
 
     /// Replicates a new job. Returns `None` if the servers are unavailable and replication is optional.

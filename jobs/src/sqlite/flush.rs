@@ -8,10 +8,10 @@ use std::{
     fs::File,
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use lineside_disk::FileWorker;
+use parking_lot::Mutex;
 
 use super::worker::{Durability, Worker};
 use crate::{JobId, StoreError, Ticket};
@@ -42,11 +42,11 @@ impl Unflushed {
 
     /// Call it on the writer's thread, in the transaction that stores the result.
     pub(super) fn add(&self, attempt: Ticket) {
-        self.attempts().insert(attempt);
+        self.attempts.lock().insert(attempt);
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.attempts().len() >= UNFLUSHED_MAX
+        self.attempts.lock().len() >= UNFLUSHED_MAX
     }
 
     /// Returns once the stored result of this job is durable.
@@ -58,22 +58,18 @@ impl Unflushed {
         if !self.contains(id) {
             return Ok(());
         }
-        let covered = self.attempts().clone();
+        let covered = self.attempts.lock().clone();
         // The transaction of the latest result may still be open.
         writer.call(Durability::Crash, |_| Ok(())).await?;
         let log = self.log.clone();
         let synced = self.files.run(move || sync(&log).map_err(|error| error.to_string())).await;
         synced.map_err(|error| StoreError::Broken(format!("a result cannot be synced: {error}")))?;
-        self.attempts().retain(|attempt| !covered.contains(attempt));
+        self.attempts.lock().retain(|attempt| !covered.contains(attempt));
         Ok(())
     }
 
     fn contains(&self, id: JobId) -> bool {
-        self.attempts().iter().any(|attempt| attempt.id == id)
-    }
-
-    fn attempts(&self) -> MutexGuard<'_, BTreeSet<Ticket>> {
-        self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.attempts.lock().iter().any(|attempt| attempt.id == id)
     }
 }
 

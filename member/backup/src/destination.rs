@@ -18,12 +18,12 @@ use std::{
     num::NonZeroU32,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use lineside_certs::{DataKey, SealError};
 use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_wire::{ClusterId, ContentHash, NodeId};
+use parking_lot::Mutex;
 use rustix::{fs::OFlags, io::Errno};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -186,18 +186,14 @@ impl Destination {
     /// Notes damage that a read has met.
     pub(crate) fn noted<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(BackupError::Damaged(what)) = &result {
-            self.damage().insert(what.clone());
+            self.damage.lock().insert(what.clone());
         }
         result
     }
 
     /// Returns the damaged files that were met since the last call.
     pub(crate) fn take_damage(&self) -> Vec<String> {
-        std::mem::take(&mut *self.damage()).into_iter().collect()
-    }
-
-    fn damage(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.damage.lock()).into_iter().collect()
     }
 
     /// Has the next backup copy a pack's files again. At a read-only destination that waits for its own check.

@@ -1,12 +1,10 @@
 //! Runs the replays of reviews, one at a time, and keeps the last of each draft, and the last tests of cameras.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use lineside_member_serving::stations::Directory;
 use lineside_teach_driver::replay::{Order, Pair, Replay};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -79,7 +77,7 @@ impl Replays {
         if pairs.is_empty() {
             return Some(Ok(Arc::new(Ok(Vec::new()))));
         }
-        let mut jobs = self.jobs();
+        let mut jobs = self.jobs.lock();
         let at = jobs.iter().position(|job| job.is_of(station, pairs) && job.since.elapsed() < LIFETIME)?;
         jobs[at..].rotate_left(1);
         jobs.last().map(|job| job.state.clone())
@@ -87,7 +85,7 @@ impl Replays {
 
     /// Begins a replay in place of the draft's last one, unless that is still under way.
     pub(super) fn start(&self, station: &str, pairs: &[Pair]) {
-        let mut jobs = self.jobs();
+        let mut jobs = self.jobs.lock();
         jobs.retain(|job| {
             job.since.elapsed() < LIFETIME && !(job.is_of(station, pairs) && job.state.is_ok())
         });
@@ -109,14 +107,14 @@ impl Replays {
     }
 
     pub(super) fn camera_test(&self, id: &str) -> Option<Value> {
-        let tests = self.camera_tests();
+        let tests = self.camera_tests.lock();
         let (.., result) =
             tests.iter().rfind(|(own, at, _)| own == id && at.elapsed() < CAMERA_TEST_LIFETIME)?;
         Some(result.clone())
     }
 
     pub(super) fn keep_camera_test(&self, id: String, result: Value) {
-        let mut tests = self.camera_tests();
+        let mut tests = self.camera_tests.lock();
         if tests.len() == CAMERA_TESTS_MAX {
             tests.remove(0);
         }
@@ -124,11 +122,7 @@ impl Replays {
     }
 
     pub(super) fn forget_camera_test(&self, id: &str) {
-        self.camera_tests().retain(|(own, ..)| own != id);
-    }
-
-    fn camera_tests(&self) -> MutexGuard<'_, Vec<(String, Instant, Value)>> {
-        self.camera_tests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.camera_tests.lock().retain(|(own, ..)| own != id);
     }
 
     /// Never returns.
@@ -141,8 +135,11 @@ impl Replays {
             let (order, config) =
                 (Order::Compare { station: station.clone(), pairs: pairs.clone() }, directory.config());
             let set = |state: Result<Outcome, Progress>| {
-                if let Some(job) =
-                    self.jobs().iter_mut().find(|job| job.is_of(&station, &pairs) && !cancel.is_cancelled())
+                if let Some(job) = self
+                    .jobs
+                    .lock()
+                    .iter_mut()
+                    .find(|job| job.is_of(&station, &pairs) && !cancel.is_cancelled())
                 {
                     job.state = state;
                 }
@@ -161,14 +158,10 @@ impl Replays {
     }
 
     fn next(&self) -> Option<(String, Vec<Pair>, CancellationToken)> {
-        let jobs = self.jobs();
+        let jobs = self.jobs.lock();
         // A draft that was left goes behind those that somebody waits for.
         let job = jobs.iter().rfind(|job| job.state.is_err())?;
         Some((job.station.clone(), job.pairs.clone(), job.cancel.clone()))
-    }
-
-    fn jobs(&self) -> MutexGuard<'_, Vec<Job>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

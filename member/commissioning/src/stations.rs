@@ -1,9 +1,6 @@
 //! Changes stations as an administrator that this machine's CA makes for the purpose.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority, roles};
@@ -35,6 +32,7 @@ use lineside_member_serving::{
 use lineside_mesh::{CallFailure, Destination, Outbound};
 use lineside_station::{Recipe, StationConfig};
 use lineside_wire::{Fault, FaultCode, MemberRow, SettingsRevision, SettingsStep, decode_part, wall_clock};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -190,7 +188,7 @@ impl Stations {
     }
 
     pub(super) fn close_idle(&self) {
-        drop(self.admin().take_if(|(since, _)| ADMIN_LIFETIME < since.elapsed()));
+        drop(self.admin.lock().take_if(|(since, _)| ADMIN_LIFETIME < since.elapsed()));
     }
 
     /// The CA, if its key is here and open to this engineer.
@@ -385,19 +383,15 @@ impl Stations {
     }
 
     async fn connect(&self, ca: &CaHandle) -> Result<Client, Fault> {
-        if let Some((_, client)) = self.admin().as_ref() {
+        if let Some((_, client)) = self.admin.lock().as_ref() {
             return Ok(client.clone());
         }
         let own = self.directory.local.state();
         let admin = ca.admin(own.name.clone()).await?;
         let client = Box::pin(Client::connect(admin, [own.address.to_string()])).await;
         let client = client.map_err(|error| Fault::new(FaultCode::Unreachable, error.to_string()))?;
-        *self.admin() = Some((Instant::now(), client.clone()));
+        *self.admin.lock() = Some((Instant::now(), client.clone()));
         Ok(client)
-    }
-
-    fn admin(&self) -> MutexGuard<'_, Option<(Instant, Client)>> {
-        self.admin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

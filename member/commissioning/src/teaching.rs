@@ -3,7 +3,7 @@
 use std::{
     fs, io,
     path::{Path, absolute},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use lineside_node::Sha256;
 use lineside_teach::{Backbone, GOOD_MIN, Region, SIZES, Switches, THRESHOLD};
 use lineside_teach_driver::{serving::REPORT_JSON, teaching::Request};
 use lineside_wire::{Fault, FaultCode, ModelName, teaching::REPORT_FILE};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -60,14 +61,14 @@ impl Teaching {
     pub(super) async fn run(&self) -> &'static str {
         loop {
             self.started.notified().await;
-            let Some(Run { job, cancel, ended, .. }) = self.lock().running.clone() else { continue };
+            let Some(Run { job, cancel, ended, .. }) = self.state.lock().running.clone() else { continue };
             let outcome = cancel.run_until_cancelled(Box::pin(self.teach(&job))).await;
             let error = outcome.and_then(Result::err).map(|fault| fault.message);
             if let Err(fault) = self.with(&job.of, ImageSet::end_run).await {
                 tracing::warn!(error = fault.message, "the end of teaching cannot be noted");
             }
             tracing::info!(station = job.of.station, error, "teaching has ended");
-            *self.lock() = State { running: None, failure: error.map(|error| (job.of, error)) };
+            *self.state.lock() = State { running: None, failure: error.map(|error| (job.of, error)) };
             ended.cancel();
         }
     }
@@ -75,7 +76,7 @@ impl Teaching {
     async fn teach(&self, job: &Job) -> Result<(), Fault> {
         self.with(&job.of, ImageSet::begin_run).await?;
         let report = |progress| {
-            if let Some(run) = &mut self.lock().running {
+            if let Some(run) = &mut self.state.lock().running {
                 run.progress = progress;
             }
         };
@@ -124,7 +125,7 @@ impl Teaching {
                 "there are {good} good images, and teaching needs at least {GOOD_MIN}{hint}"
             )));
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(Run { job, .. }) = &state.running {
             let text = format!(
                 "this machine is teaching for the station {}: wait for it, or cancel it",
@@ -146,7 +147,7 @@ impl Teaching {
     }
 
     pub(super) async fn cancel(&self, station: &str) -> Result<(), Fault> {
-        let run = self.lock().running.clone().filter(|run| run.job.of.station == station);
+        let run = self.state.lock().running.clone().filter(|run| run.job.of.station == station);
         let Run { cancel, ended, .. } =
             run.ok_or_else(|| rejected("nothing is being taught for this station"))?;
         cancel.cancel();
@@ -157,7 +158,7 @@ impl Teaching {
     pub(super) async fn state(&self, of: &OfRecipe) -> Result<Value, Fault> {
         // Before the files, so that a run which has ended has its result.
         let (running, error) = {
-            let State { running, failure } = &*self.lock();
+            let State { running, failure } = &*self.state.lock();
             let progress = |run: &Run| {
                 let mut progress = json!(run.progress);
                 progress["station"] = run.job.of.station.as_str().into();
@@ -298,7 +299,7 @@ impl Teaching {
 
     /// The child reads the images from where they are.
     fn check_idle(&self, of: &OfRecipe) -> Result<(), Fault> {
-        if self.lock().running.as_ref().is_some_and(|run| run.job.of == *of) {
+        if self.state.lock().running.as_ref().is_some_and(|run| run.job.of == *of) {
             return Err(rejected("these images are being taught from: wait for that, or cancel it"));
         }
         Ok(())
@@ -332,10 +333,6 @@ impl Teaching {
             Err(error) => error.to_string(),
         };
         Err(Fault::new(FaultCode::Busy, format!("this gateway cannot use its disk: {why}")))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

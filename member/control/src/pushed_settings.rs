@@ -10,11 +10,7 @@ pub mod push;
 pub mod relay;
 pub mod store;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use lineside_certs::AuditLog;
@@ -27,6 +23,7 @@ use lineside_wire::{
     Fault, FaultCode, MemberState, PayloadBuilder, SettingsParams, SettingsResult, SettingsRevision,
     SettingsStep, decode_part,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep},
@@ -207,7 +204,7 @@ impl SettingsRpc {
     ) -> Result<T, String> {
         let Self { store, applied, reload, drain, .. } = self.clone();
         let work = move || {
-            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut store = store.lock();
             let result = work(&mut store);
             if let Some(snapshot) = store.take_applied() {
                 applied.store(Some(Arc::new(snapshot)));

@@ -46,7 +46,7 @@ mod window;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -63,6 +63,7 @@ pub(crate) use booking::Booking;
 use choose::Choice;
 use entry::Entry;
 use models::Models;
+use parking_lot::Mutex;
 use peer::Peer;
 pub(crate) use probes::{ModelProbe, Probe, ProbeOutcome};
 pub(crate) use score::CallShape;
@@ -141,7 +142,7 @@ impl Balancer {
     /// it. New and returning peers begin a slow start, unless no other peer has responded yet: then all are equally
     /// cold.
     pub fn update(&self, candidates: Vec<Candidate>, now: Instant) {
-        let _guard = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.updating.lock();
         let old = self.entries.load();
         let now = self.timestamp(now);
         let is_warm = |entry: &Entry| entry.candidate.accepts_calls() && entry.peer.has_responded();

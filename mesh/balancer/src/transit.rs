@@ -1,14 +1,12 @@
 //! A request's way over the network: whose share of a link it uses, and how long that took.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use lineside_wire::timing::PredictedTime;
+use parking_lot::Mutex;
 
 use crate::{
     attempt_record::{FAILURES_MAX, FailedAttempt},
@@ -71,21 +69,19 @@ impl Transit {
     }
 
     pub(crate) fn set_predictions(&self, predictions: Predictions) {
-        if let Ok(mut stored) = self.predictions.lock() {
-            *stored = Some(predictions);
-        }
+        *self.predictions.lock() = Some(predictions);
     }
 
     /// Returns the predictions for the successful attempt.
     #[inline]
     #[must_use]
     pub fn predictions(&self) -> Option<Predictions> {
-        *self.predictions.lock().ok()?
+        *self.predictions.lock()
     }
 
     pub(crate) fn add_failure(&self, failure: FailedAttempt) {
-        if let Some(mut failures) = self.failures.lock().ok().filter(|failures| failures.len() < FAILURES_MAX)
-        {
+        let mut failures = self.failures.lock();
+        if failures.len() < FAILURES_MAX {
             failures.push(failure);
             self.has_failures.store(true, Relaxed);
         }
@@ -95,7 +91,7 @@ impl Transit {
     #[inline]
     #[must_use]
     pub fn failures(&self) -> Option<Vec<FailedAttempt>> {
-        self.has_failures.load(Relaxed).then(|| Some(self.failures.lock().ok()?.clone()))?
+        self.has_failures.load(Relaxed).then(|| self.failures.lock().clone())
     }
 
     /// Gives the request's first attempt a head start.
@@ -104,7 +100,7 @@ impl Transit {
     }
 
     pub(crate) fn take_head_start(&self) -> Option<Box<HeadStart>> {
-        self.head_start.lock().ok()?.take()
+        self.head_start.lock().take()
     }
 
     /// Returns how many bytes of the first attempt were sent during the request's upload.

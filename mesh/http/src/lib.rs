@@ -13,12 +13,13 @@ use std::{
     error::Error,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use http::{HeaderMap, Response, header};
 use lineside_certs::{outside_client_config, system_roots, web_provider};
+use parking_lot::Mutex;
 use reqwest::{Client, ClientBuilder, Proxy, redirect::Policy};
 pub use reqwest::{RequestBuilder, Url};
 use rustls::{ClientConfig, RootCertStore};
@@ -65,7 +66,7 @@ impl HttpClient {
         // Plain HTTP works on a machine without any CA.
         let ca = if url.scheme() == "https" { Some(ca?) } else { ca.ok() };
         let key = PoolKey { ca, proxy: options.proxy.map(str::to_owned) };
-        let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pool = self.0.lock();
         if let Some((_, client)) = pool.as_ref().filter(|(known, _)| *known == key) {
             return Ok(client.post(url));
         }

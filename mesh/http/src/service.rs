@@ -4,7 +4,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     pin::Pin,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     thread::{self, ThreadId},
     time::{Duration, SystemTime},
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use lineside_certs::device_client_config;
+use parking_lot::Mutex;
 use reqwest::{Client, Proxy, Request, Response, Url};
 use rustls::ClientConfig;
 
@@ -92,7 +93,7 @@ impl ServiceClient {
 
     fn pool(&self) -> Result<Client, SendError> {
         let thread = thread::current().id();
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.lock();
         if let Some((_, pool)) = pools.iter().find(|(owner, _)| *owner == thread) {
             return Ok(pool.clone());
         }

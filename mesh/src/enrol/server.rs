@@ -1,16 +1,13 @@
 //! The server side of the join protocol. Joiners are unauthenticated, so size, state and time are tightly bounded.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use lineside_certs::{JOIN_EXPORTER_LABEL, RENEW_EXPORTER_LABEL};
 use lineside_wire::{
     CSR_BYTES_MAX, EncodedFrame, Enrolled, Fault, FaultCode, JoinParams, Message, PayloadBuilder,
     RenewExpiredParams, RequestId, decode_part, method,
 };
+use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::{
     sync::Semaphore,
@@ -74,8 +71,7 @@ impl JoinServer {
             return close(&connection, CloseCode::NoCertificate, "nobody can join here now");
         };
         let now = Instant::now();
-        let admission =
-            self.attempts.lock().unwrap_or_else(PoisonError::into_inner).try_start(remote.ip(), now);
+        let admission = self.attempts.lock().try_start(remote.ip(), now);
         let (permits, time_max) = match admission {
             Ok(()) => (&self.permits, JOIN_TIME_MAX),
             Err(_) => (&self.rejection_permits, REJECTION_TIMEOUT),
@@ -99,7 +95,7 @@ impl JoinServer {
             },
             () = inner.closing.cancelled() => return,
         };
-        self.attempts.lock().unwrap_or_else(PoisonError::into_inner).finish(remote.ip(), now, joined);
+        self.attempts.lock().finish(remote.ip(), now, joined);
         close(&connection, code, reason);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use lineside_wire::{FrameKind, Message, RequestId, method};
 use tokio::time::Instant;
 
-use super::{Link, Links, lock, responses::Arrival};
+use super::{Link, Links, responses::Arrival};
 
 /// Progress is reported in steps of this size rather than for each packet.
 const STEP_BYTES: usize = 16 << 10;
@@ -55,11 +55,11 @@ impl Receiver {
         let (arrival, now) = (self.arrival, Instant::now());
         self.arrival = Arrival { bytes: 0, since: now, ..arrival };
         match &self.inflow {
-            Inflow::Model(links) => return lock(&links.pacer).on_read(arrival.bytes, now),
-            Inflow::Requests(links) => _ = lock(&links.pacer).payloads.record(arrival, now),
-            Inflow::Partial(links) => _ = lock(&links.pacer).partial_payloads.record(arrival, now),
+            Inflow::Model(links) => return links.pacer.lock().on_read(arrival.bytes, now),
+            Inflow::Requests(links) => _ = links.pacer.lock().payloads.record(arrival, now),
+            Inflow::Partial(links) => _ = links.pacer.lock().partial_payloads.record(arrival, now),
             Inflow::Responses(link) => {
-                let busy = lock(&link.state).responses.arrivals.record(arrival, now);
+                let busy = link.state.lock().responses.arrivals.record(arrival, now);
                 link.receiving_us.fetch_add(busy.as_micros() as u64, Relaxed);
             }
         }

@@ -16,7 +16,7 @@ use quinn::{SendStream, WriteError};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    Demand, Link, lock,
+    Demand, Link,
     queue::{Decision, SWEEP_INTERVAL, Slice, Ticket},
 };
 use crate::sizes::MTU_MAX;
@@ -175,7 +175,7 @@ impl Sender {
     }
 
     fn poll_slice(&self, ticket: Ticket, context: &Context<'_>) -> Poll<Result<(Slice, u32), TooLate>> {
-        let mut state = lock(&self.link.state);
+        let mut state = self.link.state.lock();
         let mailbox = state.senders.entry(ticket).or_default();
         match mailbox.decisions.pop_front() {
             Some(Decision::Send(slice)) => {
@@ -205,7 +205,7 @@ impl Sender {
 impl Drop for Sender {
     fn drop(&mut self) {
         self.leave(false);
-        lock(&self.link.state).responses.forget(self.transfer.demand.response_bytes);
+        self.link.state.lock().responses.forget(self.transfer.demand.response_bytes);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -13,6 +13,7 @@ use std::{
 use futures_util::FutureExt as _;
 use lineside_certs::{PeerIdentity, PeerIdentityError, Refusal, roles};
 use lineside_wire::NodeId;
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Incoming, VarInt, crypto::rustls::HandshakeData};
 use tokio::{sync::Notify, time::timeout};
 use tracing::{debug, error, warn};
@@ -202,7 +203,7 @@ impl Admission {
 
     /// Counts a connection as awaiting `hello`. Returns `None` if its peer already has too many.
     fn admit(self: &Arc<Self>, identity: &PeerIdentity) -> Option<PendingHello> {
-        let mut pending_hellos = self.pending_hellos.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending_hellos = self.pending_hellos.lock();
         let count = pending_hellos.entry(identity.node).or_default();
         if connections_max(identity.role) <= *count {
             return None;
@@ -232,7 +233,7 @@ struct PendingHello {
 
 impl Drop for PendingHello {
     fn drop(&mut self) {
-        let mut pending_hellos = self.admission.pending_hellos.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending_hellos = self.admission.pending_hellos.lock();
         if let Some(count) = pending_hellos.get_mut(&self.node) {
             *count -= 1;
             if *count == 0 {

@@ -4,10 +4,11 @@ use std::{
     collections::BTreeMap,
     future::pending,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError, Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use lineside_wire::NodeId;
+use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +24,7 @@ pub(crate) struct ClosedPorts(Mutex<BTreeMap<NodeId, SocketAddr>>);
 impl ClosedPorts {
     /// Records whether a connection ended because the peer's port was closed.
     pub(crate) fn record_close(&self, peer: &Peer) {
-        let mut closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut closed = self.0.lock();
         if peer.is_port_closed()
             && peer.trusts_probes.load(Ordering::Relaxed)
             && closed.len() < CONNECTIONS_MAX
@@ -36,8 +37,7 @@ impl ClosedPorts {
 
     /// Resolves if a port known to be closed still is, and otherwise never. A dial would find out only by timing out.
     pub(crate) async fn until_refused(&self, to: Destination) -> DialError {
-        let was_closed =
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&to.node) == Some(&to.address);
+        let was_closed = self.0.lock().get(&to.node) == Some(&to.address);
         if !(was_closed && is_port_closed(to.address).await) {
             pending::<()>().await;
         }

@@ -4,7 +4,7 @@
 //! Existing ones are checked by `trust_watch`.
 
 use std::{
-    sync::{Arc, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -35,7 +35,7 @@ impl DialConfig {
 impl Inner {
     /// Rebuilds the client and server configs from the current credentials. Keeps the old config on failure.
     pub(crate) fn reload_tls(&self) {
-        let _guard = self.reload_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.reload_lock.lock();
         let config = &self.context.config;
         let credentials = &self.context.credentials;
         match DialConfig::new(config, credentials, self.context.flow) {

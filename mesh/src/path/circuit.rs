@@ -4,10 +4,11 @@ use std::{
     io::{self, IoSliceMut},
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
+use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, Endpoint, EndpointConfig, ServerConfig, UdpPoller,
     udp::{RecvMeta, Transmit},
@@ -115,7 +116,7 @@ impl AsyncUdpSocket for CircuitSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut incoming = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut incoming = self.incoming.lock();
         // After the tunnel's end, the endpoint is closed and waits only for its timers.
         let Some(packet) = ready!(incoming.poll_recv(context)) else { return Poll::Pending };
         let len = packet.len();

@@ -11,7 +11,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -21,6 +21,7 @@ use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use lineside_certs::{CertificateRequest, Identity, Issued, Refusal};
 use lineside_mesh::{DialError, Refuser, RenewExpiredError};
 use lineside_wire::SignedTrust;
+use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
 use tokio::{
     sync::Notify,
@@ -65,7 +66,7 @@ impl Refusals {
         let DialError::Refused { address, by, refusal: Refusal::Expired | Refusal::Revoked } = error else {
             return;
         };
-        let mut addresses = self.addresses();
+        let mut addresses = self.0.addresses.lock();
         let is_known = addresses.contains_key(address);
         if is_known || addresses.len() < ADDRESSES_MAX {
             *addresses.entry(*address).or_default() |= *by == Refuser::Peer;
@@ -89,23 +90,19 @@ impl Refusals {
     /// While the certificate is valid by the local clock, these are only the peers that rejected it: renewal helps only
     /// if a CA host itself rejects it.
     pub(crate) fn candidates(&self, is_expired: bool) -> Vec<SocketAddr> {
-        let addresses = self.addresses();
+        let addresses = self.0.addresses.lock();
         addresses.iter().filter(|(_, by_peer)| is_expired || **by_peer).map(|(address, _)| *address).collect()
     }
 
     /// Removes all addresses.
     pub(crate) fn clear(&self) {
-        self.addresses().clear();
+        self.0.addresses.lock().clear();
     }
 
     /// Removes only the addresses in `tried`. One that was added meanwhile may belong to a CA host, and will not be
     /// dialled again soon.
     pub(crate) fn remove(&self, tried: &[SocketAddr]) {
-        self.addresses().retain(|address, _| !tried.contains(address));
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, bool>> {
-        self.0.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.addresses.lock().retain(|address, _| !tried.contains(address));
     }
 }
 

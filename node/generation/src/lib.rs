@@ -74,7 +74,7 @@ use std::{
     num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
@@ -111,6 +111,7 @@ pub use tools::fuzzing::tool_calls as fuzz_tool_calls;
 
 use constraint::Constraints;
 use folder::ModelFolder;
+use parking_lot::Mutex;
 use preprocessor::{PendingPrompt, Preprocessor, Work};
 use reasoning::ReasoningSyntax;
 use request::check;
@@ -315,7 +316,7 @@ impl Generator {
         generation_thread("lineside-text").spawn(move || {
             yield_to_the_network();
             worker.run();
-            held_by_worker.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            held_by_worker.lock().clear();
         })?;
         Ok(Self { info, work, requests: AtomicU64::new(0), in_use: Arc::default(), closing, stopper, held })
     }
@@ -388,7 +389,7 @@ impl Generator {
 
     /// Holds these senders until the model's thread exits, so that their receivers can wait for that.
     pub fn hold(&self, alive: impl IntoIterator<Item = Sender<Infallible>>) {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).extend(alive);
+        self.held.lock().extend(alive);
     }
 
     /// Fails all generations immediately.

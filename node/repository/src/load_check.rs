@@ -9,13 +9,14 @@ use std::{
     fmt, fs,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use lineside_wire::ModelName;
+use parking_lot::Mutex;
 
 use crate::{VersionFiles, layout::VersionId, listing::contents::Scan};
 
@@ -96,7 +97,7 @@ struct CheckState {
 impl CheckedFiles {
     /// Starts an attempt to open the files.
     pub fn begin(&self) -> OpenAttempt {
-        let generation = self.0.snapshot.lock().unwrap_or_else(PoisonError::into_inner).0;
+        let generation = self.0.snapshot.lock().0;
         OpenAttempt { files: self.clone(), generation }
     }
 }
@@ -116,7 +117,7 @@ impl OpenAttempt {
     /// The changed files fail the check.
     pub fn is_as_checked(&self) -> Result<bool, String> {
         let CheckState { check, location, snapshot } = &*self.files.0;
-        let mut last = snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = snapshot.lock();
         let (generation, snapshot) = &mut *last;
         if location.list().is_ok_and(|listed| snapshot.is_current(&listed)) {
             return Ok(*generation == self.generation);

@@ -8,12 +8,13 @@ use std::{
     cell::Cell,
     fmt,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::backend::{RunError, Stopper};
@@ -126,10 +127,7 @@ impl LineGate {
             // The limit counts from the start of the pause, not of the reservation. Otherwise a part that this thread's
             // last step delayed would be the first to compete with its next step.
             let remaining = state.pause_max.saturating_sub(paused_at.elapsed());
-            let (next, wait) =
-                self.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner);
-            state = next;
-            if wait.timed_out() {
+            if self.changed.wait_for(&mut state, remaining).timed_out() {
                 RESUMED_UNTIL.set(Some(Instant::now() + RESUME_FOR));
                 break;
             }
@@ -211,7 +209,7 @@ impl LineGate {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -18,10 +18,12 @@ use std::{
     cell::RefCell,
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
+
+use parking_lot::Mutex;
 
 use crate::{backend::RunError, memory::total_bytes};
 
@@ -106,19 +108,19 @@ struct Place {
 impl Claim {
     /// Returns whether one of the request's runs has been contended.
     pub fn is_made(&self) -> bool {
-        lock(&self.0).is_some()
+        self.0.lock().is_some()
     }
 
     /// Returns whether the request must not run yet.
     pub fn is_waiting(&self) -> bool {
-        lock(&self.0).as_ref().is_some_and(|place| place.granted == 0)
+        self.0.lock().as_ref().is_some_and(|place| place.granted == 0)
     }
 
     /// Reserves the memory if it is free, and no earlier claim needs it. Returns whether the request may run.
     pub fn try_grant(&self) -> bool {
-        let mut place = lock(&self.0);
+        let mut place = self.0.lock();
         let Some(Place { budget, turn, granted: granted @ 0 }) = &mut *place else { return true };
-        let (waiting, ceiling) = (lock(&budget.waiting), budget.ceiling(!turn.is_ordinary));
+        let (waiting, ceiling) = (budget.waiting.lock(), budget.ceiling(!turn.is_ordinary));
         // The limit may have been lowered meanwhile.
         let bytes = waiting[turn].min(ceiling).max(1);
         if budget.try_add(bytes, ceiling.saturating_sub(bytes_before(&waiting, *turn))) {
@@ -131,7 +133,7 @@ impl Claim {
 
     /// Waits for `bytes`. A claim keeps its turn, and doubles, since each run shows only the first block that it lacked.
     fn make(&self, budget: &Arc<RunBudget>, is_line: bool, bytes: u64) {
-        let mut place = lock(&self.0);
+        let mut place = self.0.lock();
         let place = place.get_or_insert_with(|| {
             let turn = Turn { is_ordinary: !is_line, ticket: budget.tickets.fetch_add(1, Relaxed) };
             Place { budget: Arc::clone(budget), turn, granted: 0 }
@@ -151,10 +153,6 @@ impl Drop for Place {
 
 fn bytes_before(waiting: &BTreeMap<Turn, u64>, turn: Turn) -> u64 {
     waiting.range(..turn).map(|(_, bytes)| bytes).sum()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl RunBudget {
@@ -215,7 +213,7 @@ impl RunBudget {
 
     /// Sets the bytes that a claim waits for, and with 0 ends its wait.
     fn set_waiting(&self, turn: Turn, bytes: u64) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if bytes == 0 {
             waiting.remove(&turn)
         } else {
@@ -262,13 +260,13 @@ struct Account {
 impl Account {
     fn new(budget: &Arc<RunBudget>, is_line: bool, claim: &Claim) -> Self {
         let last = Turn { is_ordinary: !is_line, ticket: u64::MAX };
-        let (turn, granted) = lock(&claim.0).as_ref().map_or((last, 0), |place| (place.turn, place.granted));
+        let (turn, granted) = claim.0.lock().as_ref().map_or((last, 0), |place| (place.turn, place.granted));
         let has_waiters = budget.waiting_bytes.load(Relaxed) != 0;
         Self {
             budget: Arc::clone(budget),
             limit: budget.limit.load(Relaxed),
             ceiling: budget.ceiling(is_line),
-            claimed_by_others: if has_waiters { bytes_before(&lock(&budget.waiting), turn) } else { 0 },
+            claimed_by_others: if has_waiters { bytes_before(&budget.waiting.lock(), turn) } else { 0 },
             granted,
             held: 0,
             needed: None,

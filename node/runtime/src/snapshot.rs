@@ -9,10 +9,11 @@ use std::{
     io::{self, Read as _},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use lineside_disk::Space;
+use parking_lot::Mutex;
 use rustix::{
     fs::{FsWord, Mode, OFlags, ioctl_ficlone, open, statfs},
     process::geteuid,
@@ -115,7 +116,7 @@ struct LockedDirectory {
 
 impl LockedDirectory {
     fn shared(location: &Path) -> io::Result<Arc<Self>> {
-        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = OPEN.lock();
         // A user may have emptied the cache.
         open.retain(|(_, known)| known.upgrade().is_some_and(|known| known.directory.path().exists()));
         if let Some(known) = open.iter().find_map(|(at, known)| known.upgrade().filter(|_| at == location)) {
@@ -138,7 +139,7 @@ impl LockedDirectory {
 /// Deletes all snapshots of this process, which is about to exit without running destructors.
 pub fn remove_own_snapshots() {
     // A load that holds the lock may hang on its disk, and must not delay the exit.
-    let Ok(open) = OPEN.try_lock() else { return };
+    let Some(open) = OPEN.try_lock() else { return };
     for known in open.iter().filter_map(|(_, known)| known.upgrade()) {
         drop(fs::remove_dir_all(known.directory.path()));
     }

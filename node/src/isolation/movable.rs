@@ -3,11 +3,12 @@
 //! The worker keeps its handle, and the inner session changes between runs. Queue, counters, cache and sequence state
 //! are thus unaffected by where the model runs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::Arc;
 
 use lineside_node_repository::Signature;
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_wire::Tensor;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A worker's handle of a session that can move to another process between runs.
 pub(super) struct MovableSession {
@@ -35,19 +36,16 @@ impl MovableSession {
 impl Exchange {
     /// Switches to `session` from the next run on, without blocking. A run in progress finishes on the old session.
     pub(super) fn replace(&self, session: Box<dyn Session>) {
-        *lock(&self.next) = Some(session);
-        let current = match self.current.try_lock() {
-            Ok(current) => current,
-            Err(TryLockError::Poisoned(current)) => current.into_inner(),
-            // The swap happens at the end of this run, or at the start of the next.
-            Err(TryLockError::WouldBlock) => return,
-        };
-        self.take_over(current);
+        *self.next.lock() = Some(session);
+        // Otherwise the swap happens at the end of this run, or at the start of the next.
+        if let Some(current) = self.current.try_lock() {
+            self.take_over(current);
+        }
     }
 
     fn take_over(&self, mut current: MutexGuard<'_, Box<dyn Session>>) {
-        let Some(next) = lock(&self.next).take() else { return };
-        *lock(&self.stopper) = next.stopper();
+        let Some(next) = self.next.lock().take() else { return };
+        *self.stopper.lock() = next.stopper();
         let old = std::mem::replace(&mut *current, next);
         drop(current);
         drop(old);
@@ -65,8 +63,8 @@ impl Session for MovableSession {
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
         let exchange = &self.exchange;
-        exchange.take_over(lock(&exchange.current));
-        let mut current = lock(&exchange.current);
+        exchange.take_over(exchange.current.lock());
+        let mut current = exchange.current.lock();
         let ran = current.run(inputs, wanted);
         exchange.take_over(current);
         ran
@@ -77,16 +75,12 @@ impl Session for MovableSession {
 /// session, or the reset reaches one that needs none.
 impl Stopper for Exchange {
     fn stop(&self) {
-        let stopper = Arc::clone(&lock(&self.stopper));
+        let stopper = Arc::clone(&self.stopper.lock());
         stopper.stop();
     }
 
     fn reset(&self) {
-        let stopper = Arc::clone(&lock(&self.stopper));
+        let stopper = Arc::clone(&self.stopper.lock());
         stopper.reset();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

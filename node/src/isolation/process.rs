@@ -9,7 +9,7 @@ use std::{
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::PathBuf,
     process::Stdio,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use lineside_node_runtime::{
     subprocess::{ProcessLog, Subprocess, end_of, last_words},
 };
 use lineside_wire::{Empty, PayloadBuilder, Tensor};
+use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use super::wire::{
@@ -182,7 +183,7 @@ impl ModelProcess {
 
 impl RequestWriter {
     fn lock(&self) -> MutexGuard<'_, Option<UnixStream>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn write(&self, what: impl FnOnce(&UnixStream) -> io::Result<()>) -> io::Result<()> {

@@ -12,10 +12,11 @@ use std::{
     io,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use lineside_node_repository::digest::is_hash;
+use parking_lot::Mutex;
 
 use super::verdicts::SUSPECT_FOR;
 
@@ -110,7 +111,7 @@ impl Record {
     }
 
     fn take(&self) -> u64 {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots.free.pop().unwrap_or_else(|| {
             slots.count += 1;
             slots.count - 1
@@ -129,7 +130,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let _ = self.record.file.write_at(&[FREE], at(self.number));
-        self.record.slots.lock().unwrap_or_else(PoisonError::into_inner).free.push(self.number);
+        self.record.slots.lock().free.push(self.number);
     }
 }
 

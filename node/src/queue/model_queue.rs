@@ -1,12 +1,11 @@
 //! Per-model admission state: session and queue counters, the adaptive limit, and the estimate of the queue delay.
 
 use std::{
-    sync::{
-        Mutex, TryLockError,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use super::{
     AdmissionRequest, Rejection,
@@ -114,12 +113,8 @@ impl ModelQueue {
 
     /// Feeds a queue delay to the adaptive limit, and returns the limit if that has updated it.
     pub(super) fn record_delay(&self, sample: DelaySample) -> Option<usize> {
-        let mut limit = match self.adaptive.try_lock() {
-            Ok(limit) => limit,
-            Err(TryLockError::Poisoned(limit)) => limit.into_inner(),
-            // Another worker is recording. The mean tolerates a lost sample.
-            Err(TryLockError::WouldBlock) => return None,
-        };
+        // Another worker may be recording. The mean tolerates a lost sample.
+        let mut limit = self.adaptive.try_lock()?;
         limit.record(sample).then(|| {
             let pressure = Pressure {
                 queued_peak: self.queued_peak.swap(self.queued_total(), Ordering::Relaxed),

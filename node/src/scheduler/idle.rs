@@ -5,12 +5,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::Mutex,
     thread::{self, Thread},
     time::Duration,
 };
 
-use super::lock;
+use parking_lot::Mutex;
 
 /// The lock is held for a push or a pop, never during a system call.
 #[derive(Default)]
@@ -25,7 +24,7 @@ struct State {
 impl IdleSessions {
     /// Ensures that a session checks for work after this call.
     pub(super) fn wake_one(&self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let Some(thread) = state.asleep.pop_front() else {
             state.missed = true;
             return;
@@ -36,7 +35,7 @@ impl IdleSessions {
 
     /// Sleeps until [`Self::wake_one`] or the timeout. It may return earlier.
     pub(super) fn sleep(&self, timeout: Option<Duration>) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if std::mem::take(&mut state.missed) {
             return;
         }
@@ -46,6 +45,6 @@ impl IdleSessions {
         drop(state);
         timeout.map_or_else(thread::park, thread::park_timeout);
         // The thread is still listed after a timeout or a spurious wake-up.
-        lock(&self.0).asleep.retain(|thread| thread.id() != id);
+        self.0.lock().asleep.retain(|thread| thread.id() != id);
     }
 }

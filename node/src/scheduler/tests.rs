@@ -181,7 +181,7 @@ fn what_nobody_wants_is_taken_out_wherever_it_is() {
     assert_eq!((jobs(swept.removed), swept.again, swept.next.is_some()), (vec![1, 3, 5], false, true));
     assert_eq!(jobs(scheduler.next().unwrap()), [0, 2]);
     push.try_send(waiting(7, None)).unwrap();
-    let held = lock(&scheduler.batcher);
+    let held = scheduler.batcher.lock();
     assert!(scheduler.remove_where(|_, _| true).again, "a session that takes its batch is not waited for");
     drop(held);
     assert_eq!(jobs(scheduler.remove_where(|_, _| true).removed), [4, 7]);

@@ -1,6 +1,6 @@
 //! Admits a call to its model's queue, in the place of another if need be, or says why the node is busy.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use lineside_wire::{Fault, FaultCode, ModelName};
 use tokio::time::Instant;
@@ -75,7 +75,7 @@ impl NodeState {
 
     /// Removes abandoned calls, so that they do not block admission until the canceller reaches them.
     fn clear_abandoned(&self, now: Instant) -> usize {
-        let mut cleared = self.cleared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cleared = self.cleared.lock();
         if cleared.is_some_and(|last| now < last + SWEEP_INTERVAL_MIN) {
             return 0;
         }

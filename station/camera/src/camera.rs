@@ -1,11 +1,12 @@
 //! The handle of a running camera.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread::{self, JoinHandle},
     time::Instant,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -131,7 +132,7 @@ struct Worker {
 impl Worker {
     /// Returns whether the thread had not been told before.
     fn signal_stop(&self) -> bool {
-        self.stop.lock().unwrap_or_else(PoisonError::into_inner).take().is_some()
+        self.stop.lock().take().is_some()
     }
 }
 

@@ -1,7 +1,6 @@
 //! The feed behind a lock, shared by the camera's thread and its callers.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -49,7 +48,7 @@ impl Shared {
     }
 
     pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
-        self.feed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.feed.lock()
     }
 
     pub(crate) fn set_active(&self, is_active: bool) {

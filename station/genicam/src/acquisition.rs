@@ -6,7 +6,7 @@ use std::{
     net::Shutdown,
     os::{fd::AsFd as _, unix::net::UnixStream},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread,
@@ -14,6 +14,7 @@ use std::{
 };
 
 use lineside_wire::wall_clock;
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::{
@@ -98,7 +99,7 @@ impl Station<'_> {
     fn send(&self, message: &Message, file: &[&[u8]]) {
         let mut line = serde_json::to_vec(message).expect("a message is plain data");
         line.push(b'\n');
-        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut socket = self.socket.lock();
         if [&line[..]].iter().chain(file).try_for_each(|part| socket.write_all(part)).is_err() {
             self.is_done.store(true, Relaxed);
             // A later message would be read as the rest of this frame.
@@ -112,7 +113,7 @@ impl Station<'_> {
             self.send(&Message::Failed(why), &[]);
         }
         self.is_done.store(true, Relaxed);
-        drop(self.socket.lock().unwrap_or_else(PoisonError::into_inner).shutdown(Shutdown::Write));
+        drop(self.socket.lock().shutdown(Shutdown::Write));
     }
 }
 

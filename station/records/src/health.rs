@@ -1,10 +1,8 @@
 //! The store's counters, and its last problem.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::warn;
@@ -86,27 +84,27 @@ struct Problem {
 
 impl Monitor {
     pub(crate) fn snapshot(&self, now: Instant) -> Health {
-        let state = lock(&self.0);
+        let state = self.0.lock();
         let mut problems = state.problems.iter().flatten();
         let problem = problems.find(|problem| now - problem.occurred < PROBLEM_SHOWN_FOR);
         Health { problem: problem.map(|problem| problem.text.clone()), ..state.health.clone() }
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Health)) {
-        change(&mut lock(&self.0).health);
+        change(&mut self.0.lock().health);
     }
 
     pub(crate) fn retention(&self) -> Retention {
-        lock(&self.0).retention
+        self.0.lock().retention
     }
 
     pub(crate) fn update_retention(&self, change: impl FnOnce(&mut Retention)) {
-        change(&mut lock(&self.0).retention);
+        change(&mut self.0.lock().retention);
     }
 
     pub(crate) fn report(&self, severity: Severity, text: &str) {
         let now = Instant::now();
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let slot = &mut state.problems[severity as usize];
         let logged = slot.as_ref().map(|last| last.logged).filter(|logged| now - *logged < LOG_INTERVAL);
         *slot = Some(Problem { text: text.to_owned(), occurred: now, logged: logged.unwrap_or(now) });
@@ -136,11 +134,6 @@ impl Monitor {
         self.update(|health| health.images_dropped += 1);
         self.report(Severity::Images, &format!("images of records are dropped: {why}"));
     }
-}
-
-/// Counters and settings stay usable after a panic elsewhere.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{
     path::Path,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     thread,
@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use crossbeam_channel::{Sender, TrySendError};
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
     buffer::ImageBuffer,
     database::{self, Database, DatabaseError, Reader},
     error::StoreError,
-    health::{Monitor, Severity, lock},
+    health::{Monitor, Severity},
     images::Images,
     queue::{Admission, Queue},
     record::Member,
@@ -63,7 +64,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn buffered(&self, record: &Record) -> Option<Bytes> {
-        lock(&self.queue).buffer.find(record)
+        self.queue.lock().buffer.find(record)
     }
 
     /// Shows a failure in the status, and returns it for the caller.
@@ -105,7 +106,7 @@ impl Store {
             monitor: Monitor::default(),
             reserve_percent: AtomicU64::new(0),
         });
-        lock(&shared.queue).settings = settings.clone();
+        shared.queue.lock().settings = settings.clone();
 
         let (reads, waiting) = crossbeam_channel::bounded::<Read>(READS_MAX);
         for _ in 0..READERS {
@@ -123,7 +124,7 @@ impl Store {
 
     /// Applies new limits and a new share of OK images.
     pub fn configure(&self, settings: &Settings) {
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         queue.settings = settings.clone();
         if settings.ok_image_share <= 0.0 {
             queue.buffer = ImageBuffer::default();
@@ -138,7 +139,7 @@ impl Store {
     /// Queues a record, whatever [`Settings::models`] says. It never waits: what does not fit is dropped and counted.
     pub fn submit(&self, mut record: NewRecord) {
         record.normalize();
-        let admission = lock(&self.shared.queue).push(record);
+        let admission = self.shared.queue.lock().push(record);
         let monitor = &self.shared.monitor;
         match admission {
             Admission::Queued => {}
@@ -232,7 +233,7 @@ impl Store {
 
     /// Writes the queue and ends the threads. It takes as long as the disk does: give it a timeout.
     pub async fn close(&self) {
-        let Some(Channels { commands, .. }) = lock(&self.channels).take() else { return };
+        let Some(Channels { commands, .. }) = self.channels.lock().take() else { return };
         complete(|done| send(&commands, Command::Close(done))).await;
     }
 
@@ -240,7 +241,7 @@ impl Store {
     #[must_use]
     pub fn health(&self) -> Health {
         let health = self.shared.monitor.snapshot(Instant::now());
-        let queue = lock(&self.shared.queue);
+        let queue = self.shared.queue.lock();
         Health { bytes_max: queue.settings.bytes_max, queued: health.queued + queue.len() as u64, ..health }
     }
 
@@ -270,7 +271,7 @@ impl Store {
     }
 
     fn send<T>(&self, channel: fn(&Channels) -> &Sender<T>, message: T) -> Result<(), StoreError> {
-        send(channel(lock(&self.channels).as_ref().ok_or(StoreError::Closed)?), message)
+        send(channel(self.channels.lock().as_ref().ok_or(StoreError::Closed)?), message)
     }
 }
 

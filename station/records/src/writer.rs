@@ -17,7 +17,7 @@ use crate::{
     Correction, ImageInfo, NoImage, Record, RecordId, StoreError,
     database::{Database, DatabaseError, Row, Usage},
     growth::{Ceiling, Unfreed},
-    health::{Severity, lock},
+    health::Severity,
     images::{Unsynced, size_on_disk},
     queue::Entry,
     retention::{DAY_MS, Reading, StoreClock, millis},
@@ -69,7 +69,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(shared: Arc<Shared>, database: Database, usage: Usage) -> Self {
-        let days_max = lock(&shared.queue).settings.days_max;
+        let days_max = shared.queue.lock().settings.days_max;
         let clock = StoreClock::resume(usage.saved, days_max, wall_ms(), Instant::now());
         let mut writer = Self {
             shared,
@@ -119,9 +119,9 @@ impl Writer {
     }
 
     fn close(mut self) {
-        lock(&self.shared.queue).is_closed = true;
+        self.shared.queue.lock().is_closed = true;
         self.write_queue();
-        let lost = self.pending.len() + lock(&self.shared.queue).len();
+        let lost = self.pending.len() + self.shared.queue.lock().len();
         if lost > 0 {
             self.shared.monitor.records_dropped(lost, "they could not be written before the shutdown");
         }
@@ -129,9 +129,9 @@ impl Writer {
 
     /// Writes the records that wait now, up to the first failure.
     fn write_queue(&mut self) {
-        let mut left = lock(&self.shared.queue).len();
+        let mut left = self.shared.queue.lock().len();
         while self.commit_pending() && left > 0 {
-            let mut batch = lock(&self.shared.queue).take_batch();
+            let mut batch = self.shared.queue.lock().take_batch();
             left = left.saturating_sub(batch.len());
             self.shared.monitor.update(|health| health.queued = batch.len() as u64);
             let row_bytes = batch.iter().map(|entry| (ROW_BYTES + entry.prediction_bytes()) as u64).sum();
@@ -150,7 +150,7 @@ impl Writer {
             let image = entry.record.image.clone();
             let mut row = Row::new(sequence, entry);
             if let (Some(image), Some(info)) = (image, &row.body.image) {
-                let written = if lock(&self.shared.queue).is_congested() {
+                let written = if self.shared.queue.lock().is_congested() {
                     Err(NoImage::DiskSlow)
                 } else {
                     self.shared.images.write(sequence, info, &image).map_err(|error| reason(&error))
@@ -221,7 +221,7 @@ impl Writer {
     /// Writes a record's image from memory to the disk. A failure costs the image, and not the correction.
     fn store_buffered_image(&mut self, id: &RecordId) -> Option<ImageInfo> {
         let record = self.check(self.database.get(id, &self.shared.member))??;
-        let image = lock(&self.shared.queue).buffer.find(&record)?;
+        let image = self.shared.queue.lock().buffer.find(&record)?;
         let info = ImageInfo::of(&image);
         if self.make_room(&[size_on_disk(info.bytes)], 0) == 0 {
             self.shared.monitor.image_dropped(NoImage::DiskFull);
@@ -258,7 +258,7 @@ impl Writer {
     fn delete_oldest(&mut self, incoming_bytes: u64) -> bool {
         let Some(oldest) = self.usage.oldest else { return false };
         let (limit, needed) = (self.limit(), self.usage.row_bytes + incoming_bytes);
-        let days_max = lock(&self.shared.queue).settings.days_max;
+        let days_max = self.shared.queue.lock().settings.days_max;
         // A little more than necessary, so that the next batches fit.
         let excess = if needed > limit { needed - limit + limit / 1000 } else { 0 };
         let expired_ms = self.now().store_ms.saturating_sub(u64::from(days_max) * DAY_MS);

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use lineside_balancer::Transport;
 use lineside_mesh::{CallFailure, Destination, Outbound, Reply, Signs};
 use lineside_wire::{CallContext, NodeId, method};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 
@@ -39,27 +40,23 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     fn post(&self, post: Post) {
-        locked(&self.posts).push(post);
+        self.posts.lock().push(post);
         self.posted.notify_one();
     }
 
     pub(crate) fn take(&self) -> Vec<Post> {
-        std::mem::take(&mut *locked(&self.posts))
+        std::mem::take(&mut *self.posts.lock())
     }
 
     /// Counts a packet from a node.
     pub(crate) fn count(&self, gateway: u8, node: NodeId) {
-        *locked(&self.received).entry((gateway, node)).or_default() += 1;
+        *self.received.lock().entry((gateway, node)).or_default() += 1;
     }
 
     /// There is no connection any more.
     pub(crate) fn forget(&self, gateway: u8, node: NodeId) {
-        locked(&self.received).remove(&(gateway, node));
+        self.received.lock().remove(&(gateway, node));
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One gateway's way to the nodes.
@@ -106,7 +103,7 @@ impl Transport for Port {
     }
 
     fn signs(&self, to: Destination) -> Option<Signs> {
-        let packets = locked(&self.mailbox.received).get(&(self.gateway, to.node)).copied()?;
+        let packets = self.mailbox.received.lock().get(&(self.gateway, to.node)).copied()?;
         // The model does not acknowledge: whatever comes counts as such.
         Some(Signs { packets, acknowledged: packets })
     }

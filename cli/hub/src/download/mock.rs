@@ -3,11 +3,12 @@
 use std::{
     io::{BufRead as _, BufReader, Write as _},
     net::{TcpListener, TcpStream},
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread,
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 pub(super) const COMMIT: &str = "751bff37182d3f1213fa05d7196b954e230abad9";
@@ -35,7 +36,7 @@ impl Server {
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let request = read(&stream);
-                requests.lock().unwrap().push(request.clone());
+                requests.lock().push(request.clone());
                 let _closed = stream.write_all(&respond(&request));
             }
         });
@@ -44,13 +45,7 @@ impl Server {
 
     /// The requests whose target ends like this.
     pub(super) fn requests(&self, end: &str) -> Vec<Request> {
-        self.requests
-            .lock()
-            .unwrap()
-            .iter()
-            .filter(|request| request.target.ends_with(end))
-            .cloned()
-            .collect()
+        self.requests.lock().iter().filter(|request| request.target.ends_with(end)).cloned().collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::{
     future::ready,
     io,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use http_body_util::Full;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use image::{GrayImage, codecs::png::PngEncoder};
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{Part, part::empty_tray};
@@ -50,7 +51,7 @@ impl Camera {
 
     /// Puts a part in front of the camera: every later snapshot shows that part.
     pub fn show(&self, part: &Part) {
-        self.sensor.lock().unwrap_or_else(PoisonError::into_inner).scene.clone_from(&part.image);
+        self.sensor.lock().scene.clone_from(&part.image);
     }
 }
 
@@ -81,8 +82,7 @@ async fn serve(listener: TcpListener, sensor: Arc<Mutex<Sensor>>) {
             continue;
         }
         let sensor = Arc::clone(&sensor);
-        let snapshot =
-            service_fn(move |_| ready(sensor.lock().unwrap_or_else(PoisonError::into_inner).snapshot()));
+        let snapshot = service_fn(move |_| ready(sensor.lock().snapshot()));
         connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), snapshot));
     }
 }

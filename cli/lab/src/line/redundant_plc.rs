@@ -4,10 +4,11 @@ use std::{
     future::{Ready, ready},
     io,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -99,7 +100,7 @@ impl RedundantPlc {
 
 impl Memory {
     fn lock(&self) -> MutexGuard<'_, Program> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn respond(&self, request: Request<'_>) -> Result<Response, ExceptionCode> {

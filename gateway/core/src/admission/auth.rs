@@ -16,7 +16,7 @@ mod sessions;
 use std::{
     fmt,
     net::IpAddr,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::SystemTime,
 };
 
@@ -43,6 +43,7 @@ use keyless::Sender;
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
 pub use login_call::{LoginParams, LoginResult};
+use parking_lot::Mutex;
 pub use permission::Permission;
 use permission::UI_ACTIONS;
 pub(crate) use ring::KeyRing;
@@ -172,7 +173,7 @@ impl Auth {
     }
 
     fn install_keys(&self, keys: impl Iterator<Item = (ApiKey, Option<KeyLimit>)>) {
-        let _guard = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.updating.lock();
         let next = KeyRing::new(keys, &self.keys.load());
         self.keys.store(Arc::new(next));
         self.keys_changed.send_modify(|changes| *changes += 1);

@@ -5,12 +5,13 @@ use std::{
     hash::BuildHasher as _,
     net::IpAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use lineside_wire::{Fault, FaultCode};
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
@@ -159,7 +160,7 @@ impl Capacity {
     /// A connection limit is reached. The message names the setting.
     pub fn connect(self: &Arc<Self>, from: IpAddr) -> Result<Connection, &'static str> {
         let from = address_key(from);
-        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = self.by_address.lock();
         let of_address = by_address.get(&from).copied().unwrap_or_default();
         let config = self.config.get();
         if config.connections_per_address_max <= of_address {
@@ -181,7 +182,7 @@ impl Capacity {
     fn disconnect(&self, from: u128) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
         self.gauges.connections.dec();
-        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = self.by_address.lock();
         if let Some(count) = by_address.get_mut(&from) {
             *count -= 1;
             if *count == 0 {

@@ -6,10 +6,10 @@ use std::{
     collections::{HashMap, hash_map::DefaultHasher},
     hash::{Hash as _, Hasher as _},
     mem,
-    sync::{Mutex, PoisonError},
 };
 
 use lineside_wire::{ModelName, NodeId};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::json::bounded::List;
@@ -110,13 +110,13 @@ struct Generations {
 impl Conversations {
     /// Returns the node that has cached a conversation up to its last response.
     pub(crate) fn find(&self, conversation: &Conversation) -> Option<NodeId> {
-        let Generations { new, old } = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Generations { new, old } = &*self.0.lock();
         let prefix_hash = conversation.prefix_hash?;
         new.get(&prefix_hash).or_else(|| old.get(&prefix_hash)).copied()
     }
 
     pub(crate) fn remember(&self, prefix_hash: u64, node: NodeId) {
-        let Generations { new, old } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Generations { new, old } = &mut *self.0.lock();
         if new.len() >= ENTRIES_MAX {
             *old = mem::take(new);
         }
@@ -165,7 +165,7 @@ mod tests {
     fn a_flood_of_conversations_is_forgotten_in_time() {
         let known = Conversations::default();
         (0..10 * ENTRIES_MAX as u64).for_each(|prefix_hash| known.remember(prefix_hash, PRESS));
-        let Generations { new, old } = &*known.0.lock().unwrap();
+        let Generations { new, old } = &*known.0.lock();
         assert!(new.len() <= ENTRIES_MAX && old.len() <= ENTRIES_MAX);
         assert!(new.contains_key(&(10 * ENTRIES_MAX as u64 - 1)));
     }

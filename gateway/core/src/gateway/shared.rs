@@ -3,7 +3,7 @@
 use std::{
     net::IpAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use arc_swap::Guard;
 use http::HeaderMap;
 use lineside_certs::{AuditEvent, AuditLog, Clock};
 use lineside_wire::ModelName;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::virtual_ip::VirtualIp;
@@ -134,7 +135,7 @@ impl Shared {
     /// Sockets, shards and the concurrency limit keep their initial values. The caller must change only what the
     /// settings table marks as reloadable.
     pub fn reload(&self, config: GatewayConfig) {
-        let _guard = self.reloading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.reloading.lock();
         self.limits.reload(&config);
         self.routing.reload(&config.routing);
         self.config.set(config);

@@ -1,13 +1,11 @@
 //! The health check for keepalived, which moves `gateway.virtual_ip` between the machines.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster::Check;
@@ -46,12 +44,12 @@ impl VirtualIp {
     }
 
     fn recent_outcome(&self, now: Instant) -> Option<bool> {
-        let (at, has_passed) = (*self.last_check.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (at, has_passed) = (*self.last_check.lock())?;
         (now < at + CHECK_LIFETIME).then_some(has_passed)
     }
 
     pub(super) fn note_outcome(&self, has_passed: bool) {
-        *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), has_passed));
+        *self.last_check.lock() = Some((Instant::now(), has_passed));
     }
 
     /// Returns whether a check has arrived since the last call. The first call returns true.

@@ -1,9 +1,6 @@
 //! Calls one target, and checks that its response can stand in for the route's model.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use lineside_balancer::{InferCall, InferReply, TextCall, TextStream, Transit};
 use lineside_gateway_upstream::{
@@ -14,6 +11,7 @@ use lineside_wire::{
     LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport, Task, TaskSpec,
     TensorSpec,
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Miss, Route, Routing, Target, escalation, truncated::truncated_format};
@@ -143,8 +141,7 @@ impl Attempt<'_> {
             return Err(invalid(format!("the {format} file ends early: a part of it was not sent")).into());
         }
         let room = Mutex::new(self.dispatcher.bodies.reserve(0)?);
-        let reserve =
-            |bytes| room.lock().unwrap_or_else(PoisonError::into_inner).grow(bytes).map_err(has_run);
+        let reserve = |bytes| room.lock().grow(bytes).map_err(has_run);
         let mut context = self.context.clone();
         let span = tracer.trace_call(&target.name, &mut context);
         let outcome = upstream.infer(params, payload, self.forwarding(target, &context, &reserve)).await;
@@ -155,7 +152,7 @@ impl Attempt<'_> {
             Ok(reply) => reply,
             Err(error) => return Err(self.miss(target, upstream, error).await),
         };
-        let mut room = room.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut room = room.into_inner();
         room.cover(payload.len()).map_err(has_run)?;
         if params.version.is_none() {
             target.follow_version(version, self.deadline).await;

@@ -1,10 +1,8 @@
 //! Backoff for queued jobs whose target cannot accept them. Pure.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long jobs are held back after an upstream has rejected the key. Another cluster blocks a client that sends a
@@ -29,12 +27,12 @@ struct Failures {
 
 impl JobBackoff {
     pub(super) fn reject_key(&self, now: Instant) {
-        self.failures().key_rejected = Some(now);
+        self.0.lock().key_rejected = Some(now);
     }
 
     /// Returns how many jobs may start at once: none after a rejected key, and then one to try it.
     pub(super) fn jobs_max(&self, now: Instant) -> usize {
-        let key_rejected = self.failures().key_rejected;
+        let key_rejected = self.0.lock().key_rejected;
         match key_rejected {
             Some(at) if now < at + KEY_PAUSE => 0,
             Some(at) if now < at + 2 * KEY_PAUSE => 1,
@@ -44,7 +42,7 @@ impl JobBackoff {
 
     /// Records a failed escalation, and returns the backoff of its job.
     pub(super) fn fail(&self, now: Instant) -> Duration {
-        let mut failures = self.failures();
+        let mut failures = self.0.lock();
         let current = failures.outage.filter(|(_, last)| now < *last + 2 * PAUSE_MAX);
         let first = current.map_or(now, |(first, _)| first);
         failures.outage = Some((first, now));
@@ -52,11 +50,7 @@ impl JobBackoff {
     }
 
     pub(super) fn succeed(&self) {
-        *self.failures() = Failures::default();
-    }
-
-    fn failures(&self) -> MutexGuard<'_, Failures> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = Failures::default();
     }
 }
 

@@ -1,14 +1,12 @@
 //! Descriptions of the models at upstreams, and the entries of routed models in the model lists.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::{BoxFuture, join, join_all};
 use lineside_gateway_upstream::{UpstreamError, UpstreamFailure};
 use lineside_wire::{ModelInfo, ModelState, ModelVersion};
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep},
@@ -128,7 +126,7 @@ impl Target {
         let now = Instant::now();
         {
             // During a canary rollout at the upstream, two versions respond in turn.
-            let mut followed = self.description.followed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut followed = self.description.followed.lock();
             if followed.is_some_and(|at| now < at + PAUSE_MIN) {
                 return;
             }

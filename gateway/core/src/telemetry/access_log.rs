@@ -5,7 +5,7 @@ use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
@@ -14,6 +14,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::recent::RequestRecord;
@@ -57,7 +58,7 @@ impl Losses {
     #[cold]
     fn add(&self, lines: u64, why: String) {
         self.lines.fetch_add(lines, Relaxed);
-        if let Ok(mut last) = self.last.try_lock() {
+        if let Some(mut last) = self.last.try_lock() {
             *last = Some((Instant::now(), why));
         }
     }
@@ -103,7 +104,7 @@ impl AccessLog {
 
     /// Returns why lines were lost lately, unless the log is off.
     pub fn problem(&self, now: Instant) -> Option<String> {
-        let (at, why) = self.losses.last.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (at, why) = self.losses.last.lock().clone()?;
         (self.is_on() && now < at + REPORTED_FOR).then_some(why)
     }
 }

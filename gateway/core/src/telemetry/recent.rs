@@ -10,14 +10,12 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, VecDeque},
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU32, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub use ids::ClientIds;
 pub use lineside_wire::RequestClient;
@@ -125,10 +123,6 @@ impl Default for Recent {
 }
 
 impl Recent {
-    fn lists(&self) -> MutexGuard<'_, Lists> {
-        self.lists.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether to record a request. Once the quota is used up, this costs only atomic loads.
     pub fn wants(&self, is_good: bool) -> bool {
         if is_good { take_one(&self.good) } else { self.wants_unusual(()) }
@@ -153,7 +147,7 @@ impl Recent {
     }
 
     pub fn push(&self, record: RequestRecord) {
-        let mut lists = self.lists();
+        let mut lists = self.lists.lock();
         lists.latest = record.at.max(lists.latest + 1);
         let is_slow = lists.is_slow(&record);
         let kind = match record.kind {
@@ -179,7 +173,7 @@ impl Recent {
 
     /// Stores an image, and evicts the oldest ones beyond `max`.
     pub fn keep(&self, picture: KeptImage, max: usize) {
-        let mut lists = self.lists();
+        let mut lists = self.lists.lock();
         lists.images.push_front(picture);
         let mut bytes = 0;
         let fits = |picture: &&KeptImage| {
@@ -192,12 +186,12 @@ impl Recent {
 
     /// The number of the latest record.
     pub fn latest(&self) -> u64 {
-        self.lists().latest
+        self.lists.lock().latest
     }
 
     /// Returns the successful and the failed requests with a number above `after`, the latest first.
     pub fn since(&self, after: u64) -> (Vec<RequestRecord>, Vec<RequestRecord>) {
-        let lists = self.lists();
+        let lists = self.lists.lock();
         let is_kept = |record: &RequestRecord| lists.images.iter().any(|picture| picture.id == record.id);
         let new = lists.select(|record| after < record.number).into_iter();
         new.map(|record| RequestRecord { kept: is_kept(record), ..record.clone() })
@@ -206,7 +200,7 @@ impl Recent {
 
     /// Finds the latest visible image with this request id. Clients choose the ids, so several can have the same.
     pub fn picture(&self, id: &str, is_visible: impl Fn(&KeptImage) -> bool) -> Option<KeptImage> {
-        self.lists().images.iter().find(|picture| picture.id == id && is_visible(picture)).cloned()
+        self.lists.lock().images.iter().find(|picture| picture.id == id && is_visible(picture)).cloned()
     }
 }
 

@@ -15,10 +15,7 @@ pub mod otlp;
 
 use std::{
     fmt::{Display, Formatter},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU32, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
@@ -26,6 +23,7 @@ use lineside_balancer::CallError;
 use lineside_certs::Clock;
 use lineside_gateway_upstream::UpstreamError;
 use lineside_wire::{CallContext, Fault, NodeId, RunReport};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::{sync::mpsc, time::Instant};
 
@@ -154,7 +152,7 @@ impl Tracer {
 
     /// Takes the receiving end of the span queue, for the exporter.
     fn take(&self) -> Option<mpsc::Receiver<Span>> {
-        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.receiver.lock().take()
     }
 
     fn try_start_trace(&self) -> bool {

@@ -11,12 +11,13 @@ use std::{
     net::IpAddr,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use http::HeaderMap;
 use lineside_wire::{AlignedBuffer, Executed, Fault, FaultCode, Limits};
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -145,7 +146,7 @@ impl Regions {
                 "it has {length} bytes, but {byte_size} were requested at offset {offset}"
             )));
         }
-        let mut regions = self.lock();
+        let mut regions = self.0.lock();
         if regions.contains_key(name) {
             return Err(invalid(format!(
                 "the region {:?} is registered already: unregister it first",
@@ -163,8 +164,8 @@ impl Regions {
     /// Unregisters one region, or all. An unknown name is ignored.
     pub fn unregister(&self, name: Option<&str>) {
         match name {
-            Some(name) => drop(self.lock().remove(name)),
-            None => self.lock().clear(),
+            Some(name) => drop(self.0.lock().remove(name)),
+            None => self.0.lock().clear(),
         }
     }
 
@@ -173,7 +174,7 @@ impl Regions {
     /// # Errors
     /// No region has this name.
     pub fn status(&self, name: Option<&str>) -> Result<Vec<RegionStatus>, Fault> {
-        let regions = self.lock();
+        let regions = self.0.lock();
         let status_of = |(name, region): (&String, &Arc<Region>)| {
             let Region { key, offset, byte_size, .. } = &**region;
             RegionStatus { name: name.clone(), key: key.clone(), offset: *offset, byte_size: *byte_size }
@@ -215,7 +216,7 @@ impl Regions {
     }
 
     fn region(&self, place: &Place) -> Result<Arc<Region>, Fault> {
-        let region = self.lock().get(&place.region).cloned().ok_or_else(|| unknown(&place.region))?;
+        let region = self.0.lock().get(&place.region).cloned().ok_or_else(|| unknown(&place.region))?;
         if place.offset.checked_add(place.byte_size).is_none_or(|end| region.byte_size < end) {
             let (offset, size, length) = (place.offset, place.byte_size, region.byte_size);
             let name = excerpt(&place.region);
@@ -224,10 +225,6 @@ impl Regions {
             )));
         }
         Ok(region)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Region>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use lineside_gateway_core::{
     worker_pool,
 };
 use lineside_wire::{CallContext, Fault, FaultCode, method};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -103,7 +104,7 @@ pub fn answer<'a>(
             }
             None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
         };
-        let ignored = std::mem::take(context.ignored.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let ignored = std::mem::take(context.ignored.get_mut());
         if let Some(flight) = context.single_flight() {
             response = response.by(flight);
         }
@@ -213,12 +214,12 @@ impl<'a> RpcContext<'a> {
 
     pub(super) fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
         logged.flight = Some(flight.clone());
-        self.flights.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
+        self.flights.lock().push(flight);
     }
 
     /// Notes params that have no effect. Only an HTTP response has a header to name them.
     pub(super) fn ignore(&self, fields: &IgnoredFields) {
-        self.ignored.lock().unwrap_or_else(PoisonError::into_inner).extend(fields);
+        self.ignored.lock().extend(fields);
     }
 
     /// Logs the attempts of a failed inference, and returns its fault.
@@ -229,7 +230,7 @@ impl<'a> RpcContext<'a> {
     }
 
     fn keep(&self, more: Reservation) {
-        let mut reservation = self.reservation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reservation = self.reservation.lock();
         match &mut *reservation {
             Some(reservation) => reservation.join(more),
             none => *none = Some(more),
@@ -241,7 +242,7 @@ impl<'a> RpcContext<'a> {
     /// # Errors
     /// The memory budget is exhausted. The fault is marked as executed.
     pub(crate) fn reserve_response(&self, bytes: usize) -> Result<Reservation, Fault> {
-        let reservation = self.reservation.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let reservation = self.reservation.lock().take();
         let mut reservation = reservation.map_or_else(|| self.shard.shared.bodies.reserve(0), Ok)?;
         reservation.cover(bytes).map_err(has_run)?;
         Ok(reservation)
@@ -249,13 +250,13 @@ impl<'a> RpcContext<'a> {
 
     /// Returns the flight if the request ran exactly one inference, since response headers can describe only one.
     pub(crate) fn single_flight(self) -> Option<Flight> {
-        let mut flights = self.flights.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut flights = self.flights.into_inner();
         flights.pop().filter(|_| flights.is_empty())
     }
 
     /// Deducts `bytes` from the size limit of a batch's results.
     fn spend(&self, bytes: usize) -> Result<(), Fault> {
-        let mut bytes_left = self.bytes_left.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes_left = self.bytes_left.lock();
         let Some(bytes_left) = &mut *bytes_left else { return Ok(()) };
         match bytes_left.checked_sub(bytes) {
             Some(rest) => *bytes_left = rest,

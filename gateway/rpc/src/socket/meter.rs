@@ -3,7 +3,7 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -12,6 +12,7 @@ use lineside_gateway_core::transport::{
     upload::time_for,
 };
 use lineside_wire::Fault;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::Instant,
@@ -37,22 +38,18 @@ impl Meter {
         Ok(Self(Arc::new(Mutex::new(State { reservation: bodies.reserve(0)?, last_activity: now }))))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the instant from which the idle timeout counts.
     pub(super) fn last_activity(&self) -> Instant {
-        self.state().last_activity
+        self.0.lock().last_activity
     }
 
     /// Restarts the idle timeout when reading resumes, since nothing could be received during the pause.
     pub(super) fn reset_idle(&self, now: Instant) {
-        self.state().last_activity = now;
+        self.0.lock().last_activity = now;
     }
 
     fn received(&self, bytes: usize, now: Instant) -> Result<(), Fault> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.last_activity = now;
         state.reservation.grow(bytes)
     }
@@ -60,18 +57,18 @@ impl Meter {
     /// Extends the idle timeout for written bytes. A ping queues behind a long message, so a client that reads at the
     /// minimum rate must not count as idle.
     fn sent(&self, bytes: usize, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.last_activity = now.min(state.last_activity + time_for(bytes));
     }
 
     /// Takes the reservation of a complete message. It includes any read-ahead of the next one, less than one buffer.
     pub(super) fn take(&self) -> Reservation {
-        self.state().reservation.split()
+        self.0.lock().reservation.split()
     }
 
     /// Releases the bytes of a complete ping or pong.
     pub(super) fn release_control_frame(&self, payload_bytes: usize) {
-        self.state().reservation.shrink(payload_bytes + CONTROL_HEAD_BYTES);
+        self.0.lock().reservation.shrink(payload_bytes + CONTROL_HEAD_BYTES);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     future::{pending, ready},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -21,6 +21,7 @@ use lineside_gateway_core::{
 };
 use lineside_gateway_jobs::feed::Feed;
 use lineside_wire::{BATCH_ENTRIES_MAX, Empty, Fault, FaultCode, gateway_method, method};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::{
@@ -160,7 +161,7 @@ impl Session {
             }
         }
         drop((permits, context));
-        let watches: Vec<Watch> = watches.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let watches: Vec<Watch> = watches.into_inner();
         join_all(watches.into_iter().map(|watch| self.watch(watch))).await;
     }
 
@@ -225,7 +226,7 @@ impl Session {
     fn cancel(&self, params: Option<&RawValue>) -> Outcome {
         let Cancel { id } = methods::json::params(params)?;
         let id = key(id);
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).cancel(&id);
+        self.running.lock().cancel(&id);
         methods::json::result(&Empty {})
     }
 
@@ -252,7 +253,7 @@ impl Session {
             return methods::json::result(&Empty {});
         }
         let (number, cancellation) = self.watches().open()?;
-        watches.lock().unwrap_or_else(PoisonError::into_inner).push(Watch { number, cancellation, subject });
+        watches.lock().push(Watch { number, cancellation, subject });
         methods::json::result(&Subscription { subscription: number.to_string() })
     }
 
@@ -269,7 +270,7 @@ impl Session {
     }
 
     pub(super) fn watches(&self) -> MutexGuard<'_, Watches> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watches.lock()
     }
 
     /// Ends all subscriptions, which would otherwise never drain.
@@ -327,14 +328,14 @@ struct CallGuard<'a> {
 
 impl<'a> CallGuard<'a> {
     fn new(running: &'a Mutex<RunningCalls>, id: Id<'_>) -> Self {
-        let (number, token) = running.lock().unwrap_or_else(PoisonError::into_inner).register(key(id));
+        let (number, token) = running.lock().register(key(id));
         Self { running, number, token }
     }
 }
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).calls.remove(&self.number);
+        self.running.lock().calls.remove(&self.number);
     }
 }
 
@@ -391,10 +392,10 @@ mod tests {
         let running = Mutex::<RunningCalls>::default();
         let raw = |text| serde_json::from_str::<&RawValue>(text).expect("an id");
         let [first, second, other] = ["7", "7", "8"].map(|text| CallGuard::new(&running, raw(text)));
-        running.lock().expect("no panic").cancel("7");
+        running.lock().cancel("7");
         assert_eq!([&first, &second, &other].map(|it| it.token.is_cancelled()), [true, true, false]);
         drop((first, second, other));
-        assert!(running.lock().expect("no panic").calls.is_empty());
+        assert!(running.lock().calls.is_empty());
     }
 
     #[test]

@@ -16,7 +16,6 @@ use super::{
     exchange::Call,
     file::{self, Contents},
     ledger::Now,
-    lock,
 };
 use crate::config::BudgetConfig;
 
@@ -45,12 +44,12 @@ impl Budgets {
         let path = directory.join(file::NAME);
         let today = Now::new(clock(), Instant::now().into_std()).day;
         let Contents { lost, upstreams: mut records } = file::load(&path, today);
-        let mut budgets = lock(&self.by_upstream);
+        let mut budgets = self.by_upstream.lock();
         if self.shared.opened.set(Opened { path, host, lost, clock: Box::new(clock) }).is_err() {
             return;
         }
         for (name, budget) in budgets.iter() {
-            let mut exchange = lock(&budget.exchange);
+            let mut exchange = budget.exchange.lock();
             let config = exchange.ledger.config().clone();
             *exchange = self.shared.exchange(records.remove(name));
             exchange.ledger.configure(config);
@@ -83,7 +82,7 @@ impl Budgets {
     /// The ledgers have not been read yet, or cannot be written.
     pub async fn lend(&self, params: &BorrowParams) -> Result<BorrowResult, String> {
         let opened = self.shared.opened.get().ok_or("this gateway is starting")?;
-        let Some(budget) = lock(&self.by_upstream).get(&params.upstream).cloned() else {
+        let Some(budget) = self.by_upstream.lock().get(&params.upstream).cloned() else {
             return Ok(BorrowResult { lost: opened.lost == Some(params.day), ..BorrowResult::default() });
         };
         let (result, revision) = budget.update(|exchange, now| exchange.lend(params, now.instant));
@@ -93,7 +92,7 @@ impl Budgets {
     /// Writes the exact use, so that a clean stop loses nothing.
     pub async fn close(self: &Arc<Self>) {
         for (_, budget) in self.all() {
-            lock(&budget.exchange).ledger.close();
+            budget.exchange.lock().ledger.close();
         }
         self.save().await;
     }
@@ -111,15 +110,15 @@ impl Budgets {
     /// Writes the file if a ledger needs it. False if that fails.
     async fn save(self: &Arc<Self>) -> bool {
         let Some(opened) = self.shared.opened.get() else { return true };
-        let is_due = self.all().iter().any(|(_, budget)| lock(&budget.exchange).ledger.needs_save());
-        if !is_due && lock(&self.shared.disk_error).is_none() {
+        let is_due = self.all().iter().any(|(_, budget)| budget.exchange.lock().ledger.needs_save());
+        if !is_due && self.shared.disk_error.lock().is_none() {
             return true;
         }
         let budgets = Arc::clone(self);
         let error = self.worker.run(move || budgets.write()).await.err().map(|error| {
             format!("cannot write the budgets ({error}), so none can be used: free space or check the disk")
         });
-        let before = std::mem::replace(&mut *lock(&self.shared.disk_error), error.clone());
+        let before = std::mem::replace(&mut *self.shared.disk_error.lock(), error.clone());
         if let (None, Some(error)) = (before, &error) {
             tracing::error!(file = %opened.path.display(), error, "budgets cannot be saved");
         }
@@ -133,13 +132,13 @@ impl Budgets {
         let mut contents = Contents { lost: opened.lost, ..Contents::default() };
         let mut snapshots = Vec::new();
         for (name, budget) in self.all() {
-            let Some(snapshot) = lock(&budget.exchange).ledger.snapshot() else { continue };
+            let Some(snapshot) = budget.exchange.lock().ledger.snapshot() else { continue };
             contents.upstreams.insert(name, snapshot.record.clone());
             snapshots.push((budget, snapshot));
         }
         file::store(&opened.path, &contents).map_err(|error| error.to_string())?;
         for (budget, snapshot) in snapshots {
-            lock(&budget.exchange).ledger.mark_saved(&snapshot);
+            budget.exchange.lock().ledger.mark_saved(&snapshot);
         }
         Ok(())
     }
@@ -156,7 +155,7 @@ impl Budgets {
             }));
             tokio::select! {
                 Some((call, result)) = calls.next() => {
-                    if let Some(budget) = lock(&self.by_upstream).get(&call.params.upstream) {
+                    if let Some(budget) = self.by_upstream.lock().get(&call.params.upstream) {
                         budget.update(|exchange, _| exchange.finish(&call, result));
                     }
                 }
@@ -170,7 +169,7 @@ impl Budgets {
     fn poll(&self, peers: &impl Peers) -> (bool, Vec<Call>) {
         let (members, is_complete) = peers.members();
         let (mut is_limited, mut calls) = (false, Vec::new());
-        for (name, budget) in lock(&self.by_upstream).iter() {
+        for (name, budget) in self.by_upstream.lock().iter() {
             budget.at_present(|exchange, now| {
                 // No upstream has it any more. Its counts stay, in case the name returns.
                 if Arc::strong_count(budget) == 1 {
@@ -193,6 +192,6 @@ impl Budgets {
     }
 
     fn all(&self) -> Vec<(String, Arc<Budget>)> {
-        lock(&self.by_upstream).iter().map(|(name, budget)| (name.clone(), Arc::clone(budget))).collect()
+        self.by_upstream.lock().iter().map(|(name, budget)| (name.clone(), Arc::clone(budget))).collect()
     }
 }

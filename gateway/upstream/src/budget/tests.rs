@@ -41,7 +41,7 @@ impl Peers for Network {
         if self.is_cut.load(Relaxed) {
             std::future::pending::<()>().await;
         }
-        let lender = lock(&self.gateways).get(&from).cloned()?;
+        let lender = self.gateways.lock().get(&from).cloned()?;
         lender.lend(params).await.ok()
     }
 }
@@ -73,7 +73,7 @@ impl TestCluster {
     fn configure(&mut self, holders: &[&str], requests: u64) {
         self.upstream.budget.requests_per_day = Some(requests);
         self.upstream.budget.budget_holders = holders.iter().map(|name| (*name).to_owned()).collect();
-        lock(&self.network.gateways).values().for_each(|budgets| drop(budgets.of(&self.upstream)));
+        self.network.gateways.lock().values().for_each(|budgets| drop(budgets.of(&self.upstream)));
     }
 
     fn boot(&mut self, at: usize) {
@@ -83,14 +83,14 @@ impl TestCluster {
         let clock = Arc::clone(&self.clock);
         let now = move || SystemTime::UNIX_EPOCH + Duration::from_secs(clock.load(Relaxed));
         budgets.open(self.directories[at].path(), Host { node, name, is_founder: at == 0 }, now);
-        lock(&self.network.gateways).insert(node, Arc::clone(&budgets));
+        self.network.gateways.lock().insert(node, Arc::clone(&budgets));
         let (network, mut driver) = (Arc::clone(&self.network), JoinSet::new());
         driver.spawn(async move { match budgets.run(&*network).await {} });
         self.running.insert(at, (budget, driver));
     }
 
     async fn stop(&mut self, at: usize, is_clean: bool) {
-        let budgets = lock(&self.network.gateways).remove(&self.network.members[at].node).unwrap();
+        let budgets = self.network.gateways.lock().remove(&self.network.members[at].node).unwrap();
         let (_budget, mut driver) = self.running.remove(&at).unwrap();
         if is_clean {
             budgets.close().await;

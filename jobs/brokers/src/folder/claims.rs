@@ -14,13 +14,13 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
+
 use super::{
     files::{create_folders, remove, set_mode},
-    lock,
     source::Source,
 };
 use crate::hash::hash;
@@ -130,7 +130,7 @@ impl Claims {
         files: impl Iterator<Item = (Source, bool)>,
         now: Instant,
     ) -> io::Result<()> {
-        let mut cleanup = lock(&self.cleanup);
+        let mut cleanup = self.cleanup.lock();
         if cleanup.due_at.is_some_and(|at| now < at) {
             return Ok(());
         }
@@ -180,7 +180,7 @@ impl Claims {
 
     fn is_dead(&self, member: &str, now: Instant) -> bool {
         let current = lineside_disk::read(&self.heartbeat_path(member), TEXT_BYTES_MAX).ok().flatten();
-        let mut last_heartbeats = lock(&self.last_heartbeats);
+        let mut last_heartbeats = self.last_heartbeats.lock();
         let known = last_heartbeats.entry(member.to_owned()).or_insert_with(|| (current.clone(), now));
         if known.0 != current {
             *known = (current, now);

@@ -7,16 +7,16 @@ use std::{
     mem::MaybeUninit,
     os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
+use parking_lot::Mutex;
 use rustix::{
     fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags},
     io::Errno,
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
-use super::{lock, source::is_ignored, watch::Writer};
+use super::{source::is_ignored, watch::Writer};
 
 /// Bytes of events that are read at once, which is a few hundred events.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -55,13 +55,13 @@ impl Events {
         // Without EXCL_UNLINK, writes to a file that has been replaced would be reported for its replacement.
         let flags = changes | removals | WatchFlags::ONLYDIR | WatchFlags::EXCL_UNLINK;
         let descriptor = inotify::add_watch(self.inotify.get_ref(), directory.join(folder), flags)?;
-        lock(&self.folders).insert(descriptor, (folder.to_owned(), true));
+        self.folders.lock().insert(descriptor, (folder.to_owned(), true));
         Ok(())
     }
 
     /// Stops watching the subfolders that the scan has not entered.
     pub(super) fn end_scan(&self) {
-        lock(&self.folders).retain(|descriptor, (_, is_entered)| {
+        self.folders.lock().retain(|descriptor, (_, is_entered)| {
             if !*is_entered {
                 // The kernel has already removed the watch of a deleted folder.
                 let _gone = inotify::remove_watch(self.inotify.get_ref(), *descriptor);
@@ -78,7 +78,7 @@ impl Events {
     fn read(&self, inotify: &OwnedFd) -> Result<Batch, Errno> {
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
         let mut reader = inotify::Reader::new(inotify, &mut buffer);
-        let (mut batch, folders) = (Batch::default(), lock(&self.folders));
+        let (mut batch, folders) = (Batch::default(), self.folders.lock());
         loop {
             let event = reader.next()?;
             let flags = event.events();

@@ -6,16 +6,18 @@ use std::{
     ffi::{OsStr, OsString},
     io,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     claims::Claims,
     completeness::Completeness,
     events::{Batch, Events},
     files::{self, DEPTH_MAX, ENTRIES_MAX, Listing},
-    lock, report,
+    report,
     results::{MovedFile, Outcome, Results},
     source::{Freshness, Source, Stamp, is_ignored, result_name},
     watch::{Candidate, Change, Watch, Writer},
@@ -100,7 +102,7 @@ impl Processor {
             if let Some(stamp) = stamp {
                 self.invalidate(&name, stamp, writer.is_some());
             }
-            lock(&self.watch).event(&name, stamp, writer, now);
+            self.watch.lock().event(&name, stamp, writer, now);
         }
     }
 
@@ -117,7 +119,7 @@ impl Processor {
             )
         });
         for (name, stamp, result, is_done) in inputs.clone() {
-            let change = lock(&self.watch).record_scanned(name, stamp, is_done, began);
+            let change = self.watch.lock().record_scanned(name, stamp, is_done, began);
             // The listing may be older than the file and its result by now.
             if change != Change::Unchanged
                 && result.is_some_and(|result| result != Freshness::Current)
@@ -126,10 +128,10 @@ impl Processor {
                 self.invalidate(name, stamp, change == Change::Written);
             }
             if change == Change::Possible && (is_done || result == Some(Freshness::Unknown)) {
-                lock(&self.audits).insert((!is_done, stamp.modified, name.clone()));
+                self.audits.lock().insert((!is_done, stamp.modified, name.clone()));
             }
         }
-        let stuck = lock(&self.watch).end_scan(began);
+        let stuck = self.watch.lock().end_scan(began);
         report::scan(&self.health, &self.config, &listing, &stuck);
         let sources = inputs.map(|(name, stamp, _, is_done)| (Source::new(name, stamp, None), is_done));
         if let Err(error) = self.claims.clean_up(sources, began) {
@@ -171,7 +173,7 @@ impl Processor {
         if let Some(file) = files::read(self.config.directory(), name, self.bytes_max)?
             && !self.results.verify(name, &file)?
         {
-            lock(&self.watch).retry(name, now);
+            self.watch.lock().retry(name, now);
         }
         Ok(())
     }
@@ -187,7 +189,7 @@ impl Processor {
         if !matches!(taken, Ok(TakeOutcome::Job(..) | TakeOutcome::Claimed)) {
             self.claims.release(&claim);
         }
-        let mut watch = lock(&self.watch);
+        let mut watch = self.watch.lock();
         match taken {
             Ok(TakeOutcome::Job(source, content)) => {
                 watch.occupy_slot(source.to_text(), file.lane, now);
@@ -217,7 +219,7 @@ impl Processor {
             let wait = match file.bytes.as_deref().map_or(Completeness::Unknown, Completeness::of) {
                 Completeness::Complete => Duration::ZERO,
                 Completeness::Unknown => self.config.settle,
-                Completeness::Truncated => lock(&self.watch).pause_max(),
+                Completeness::Truncated => self.watch.lock().pause_max(),
             };
             if now.saturating_duration_since(*changed_at) < wait {
                 return Ok(TakeOutcome::NotBefore(*changed_at + wait));
@@ -233,7 +235,7 @@ impl Processor {
     /// Releases a file that the job store rejected as full, and schedules a retry.
     pub(super) fn requeue(&self, source: &Source, now: Instant) {
         self.claims.release(source);
-        let mut watch = lock(&self.watch);
+        let mut watch = self.watch.lock();
         watch.free_slot(&source.to_text());
         watch.retry(&source.name, now);
     }
@@ -241,7 +243,7 @@ impl Processor {
     /// Writes the result of a job.
     pub(super) fn finish(&self, source: &Source, response: &Response, now: Instant) -> io::Result<Delivery> {
         let writer = {
-            let mut watch = lock(&self.watch);
+            let mut watch = self.watch.lock();
             // A result that cannot be written must not hold up other files.
             watch.free_slot(&source.to_text());
             watch.writer(&source.name)
@@ -250,18 +252,18 @@ impl Processor {
             Ok(outcome) => outcome,
             // The file outlives its job, so the file is retried instead of the response.
             Err(error) if matches!(files::stamp(self.config.directory(), &source.name), Ok(Some(_))) => {
-                lock(&self.watch).fail(&source.name, format!("its result cannot be written: {error}"), now);
+                self.watch.lock().fail(&source.name, format!("its result cannot be written: {error}"), now);
                 return Ok(Delivery::LeftToSource);
             }
             Err(error) => return Err(error),
         };
         self.claims.release(source);
         match outcome {
-            Outcome::Written => lock(&self.watch).resolve(&source.name),
+            Outcome::Written => self.watch.lock().resolve(&source.name),
             // The bytes may have changed without an event or a new stamp.
-            Outcome::Superseded => lock(&self.watch).retry(&source.name, now + self.config.settle),
+            Outcome::Superseded => self.watch.lock().retry(&source.name, now + self.config.settle),
             Outcome::Moved(moved) => {
-                let mut watch = lock(&self.watch);
+                let mut watch = self.watch.lock();
                 watch.resolve(&source.name);
                 // On a network drive, the file may be moved back with the same stamp before a scan has noticed its
                 // absence.
@@ -310,7 +312,7 @@ impl Processor {
     }
 
     fn track(&self, until: Instant, moved: MovedFile) {
-        let mut tracked = lock(&self.tracked);
+        let mut tracked = self.tracked.lock();
         let at = tracked.partition_point(|(other, _)| *other > until);
         tracked.insert(at, (until, moved));
         tracked.truncate(TRACKED_MAX);
@@ -318,7 +320,7 @@ impl Processor {
 
     /// Moves back the files that were written to after their move.
     pub(super) fn recheck(&self, now: Instant) {
-        let tracked = std::mem::take(&mut *lock(&self.tracked));
+        let tracked = std::mem::take(&mut *self.tracked.lock());
         for (until, mut moved) in tracked {
             let is_unchanged = self.results.recheck(&mut moved).unwrap_or_else(|error| {
                 tracing::debug!(broker = self.config.name, %error, "a moved file cannot be checked");

@@ -15,7 +15,7 @@ mod values;
 use std::{
     collections::{BTreeMap, HashSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -28,6 +28,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use lineside_jobs::{Notice, Page, Status};
+use parking_lot::Mutex;
 use rumqttc_v4::{
     AckMode, AsyncClient, Event, EventLoop, LastWill, Packet, Publish, PublishOptions, QoS, SubscribeFilter,
 };
@@ -107,7 +108,7 @@ pub(crate) struct Results {
 
 impl Results {
     pub(crate) fn forward(&self, notice: &Notice, response: &Response) {
-        if self.forwarded.lock().unwrap_or_else(PoisonError::into_inner).insert(notice.id) {
+        if self.forwarded.lock().insert(notice.id) {
             let result = ModelResult::new(&self.model, response, notice.job.ended_at);
             // The edge node's receiver lives as long as the sources run.
             let _ = self.sender.send(result);
@@ -115,7 +116,7 @@ impl Results {
     }
 
     pub(crate) fn settled(&self, notice: i64) {
-        self.forwarded.lock().unwrap_or_else(PoisonError::into_inner).remove(&notice);
+        self.forwarded.lock().remove(&notice);
     }
 }
 

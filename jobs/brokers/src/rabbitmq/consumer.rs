@@ -3,7 +3,7 @@
 //! RabbitMQ requeues a message that stays unacknowledged for `consumer_timeout`, and deletes one that it has requeued
 //! more often than the queue's delivery limit. So no message is held while it cannot be stored.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use lapin::{
@@ -11,6 +11,7 @@ use lapin::{
     options::{BasicCancelOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable, ShortString},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::{link_error, message};
@@ -129,5 +130,5 @@ async fn read(
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }

@@ -3,11 +3,9 @@
 //! A response that is larger than any that this connection has carried is a *trial*, and trials are sent one at a time.
 //! When several connections in a row end during a trial, its size is too large.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout},
@@ -48,19 +46,19 @@ impl SizeLimit {
         bytes: usize,
         send: impl Future<Output = Result<Delivery, LinkError>>,
     ) -> Result<Delivery, LinkError> {
-        if self.sizes().is_too_large(bytes, Instant::now()) {
+        if self.sizes.lock().is_too_large(bytes, Instant::now()) {
             return Ok(Delivery::TooLarge);
         }
-        let is_trial = self.sizes().is_trial(bytes);
+        let is_trial = self.sizes.lock().is_trial(bytes);
         let permit =
             if is_trial { timeout(TRIAL_WAIT_MAX, self.trial_slot.acquire()).await.ok() } else { None };
         // The previous trial may have shown that this size is accepted.
-        let permit = permit.filter(|_| self.sizes().is_trial(bytes));
+        let permit = permit.filter(|_| self.sizes.lock().is_trial(bytes));
         if permit.is_some() {
-            self.sizes().trial = Some(bytes);
+            self.sizes.lock().trial = Some(bytes);
         }
         let delivery = send.await?;
-        let mut sizes = self.sizes();
+        let mut sizes = self.sizes.lock();
         if permit.is_some() {
             sizes.trial = None;
         }
@@ -71,11 +69,7 @@ impl SizeLimit {
     }
 
     pub(super) fn connection_lost(&self) {
-        self.sizes().lose_connection(Instant::now());
-    }
-
-    fn sizes(&self) -> MutexGuard<'_, Sizes> {
-        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sizes.lock().lose_connection(Instant::now());
     }
 }
 

@@ -3,11 +3,9 @@
 //! On a slow link a request waits behind the large ones before it. So its time starts when the one before it has its
 //! response, as in TCP.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep_until},
@@ -27,7 +25,7 @@ impl Timeouts {
     /// Awaits a request that moves up to `bytes`. Returns `None` after its timeout.
     pub(super) async fn run<T>(&self, bytes: usize, request: impl Future<Output = T>) -> Option<T> {
         let (end, next) = oneshot::channel();
-        let previous = self.0.lock().unwrap_or_else(PoisonError::into_inner).replace(next);
+        let previous = self.0.lock().replace(next);
         let timeout = async {
             let mut start = Instant::now();
             if let Some(previous) = previous {

@@ -9,7 +9,7 @@ use std::{
     io,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel},
     },
@@ -28,6 +28,7 @@ use lineside_mesh::Enrolment;
 use lineside_wire::{
     Enrolled, Fault, FaultCode, JoinParams, NodeId, RenewExpiredParams, RenewParams, SignedTrust, WebParams,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
@@ -120,14 +121,14 @@ struct QueueSlot {
 
 impl QueueSlot {
     fn take(waiting: &WaitingNodes, node: NodeId) -> Option<Self> {
-        let is_free = waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+        let is_free = waiting.lock().insert(node);
         is_free.then(|| Self { node, waiting: Arc::clone(waiting) })
     }
 }
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.node);
+        self.waiting.lock().remove(&self.node);
     }
 }
 

@@ -5,12 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
     time::{Duration, UNIX_EPOCH},
 };
 
 use lineside_discovery::MEMBERS_MAX;
 use lineside_wire::{NodeId, wall_clock};
+use parking_lot::Mutex;
 
 pub use lineside_diagnosis::{CLOCK_APART_MAX, agreed, is_apart};
 
@@ -61,19 +61,19 @@ impl ClockSkews {
         }
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         let ahead_ms = signed(clock_ms).saturating_sub(signed(own_ms));
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(node, ahead_ms)
+        self.0.lock().record(node, ahead_ms)
     }
 
     /// Returns the members whose clocks were skewed at the last measurement.
     pub fn apart(&self) -> Vec<NodeId> {
-        let clocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let clocks = self.0.lock();
         clocks.peers.iter().filter(|(_, peer)| is_apart(peer.ahead_ms)).map(|(node, _)| *node).collect()
     }
 
     /// Returns how far the majority's time is ahead of the local clock, in milliseconds. This member and the
     /// `reachable` ones vote.
     pub fn agreed(&self, reachable: &BTreeSet<NodeId>) -> Option<i64> {
-        let clocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let clocks = self.0.lock();
         let others =
             clocks.peers.iter().filter(|(node, _)| reachable.contains(node)).map(|(_, peer)| peer.ahead_ms);
         agreed(std::iter::once(0).chain(others).collect())
@@ -81,7 +81,7 @@ impl ClockSkews {
 
     /// Returns how far the member's clock was ahead of ours at the last measurement, in milliseconds.
     pub fn of(&self, node: NodeId) -> Option<i64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).peers.get(&node).map(|peer| peer.ahead_ms)
+        self.0.lock().peers.get(&node).map(|peer| peer.ahead_ms)
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
             id[..4].copy_from_slice(&n.to_be_bytes());
             skews.met(NodeId::from_bytes(id), NOON, NOON);
         }
-        assert_eq!(skews.0.lock().unwrap().peers.len(), MEMBERS_MAX);
+        assert_eq!(skews.0.lock().peers.len(), MEMBERS_MAX);
         // The oldest peer is evicted. A new one is recorded, and causes a warning.
         assert!(skews.of(NodeId::from_bytes([0; 16])).is_none());
         assert!(skews.met(node(9), NOON + HOUR, NOON).is_some() && skews.of(node(9)).is_some());

@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use lineside_mesh::{AddressBook, Destination, LinkReport, Mesh};
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, ModelInfo, ModelState, NodeId, Standing, shorten_members,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -152,7 +153,7 @@ impl ClusterState {
     }
 
     fn apply_view(&self, view: Arc<ClusterView>) {
-        self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner).observe(&view, Instant::now());
+        self.initial_sync.lock().observe(&view, Instant::now());
         let overrides = self.judge(&view);
         let roster = Arc::new(roster(&view, &overrides, &self.context));
         // Update the balancer first, so that any node that a reader sees serving a model can be called.
@@ -191,7 +192,7 @@ impl ClusterState {
     fn judge(&self, view: &ClusterView) -> StandingOverrides {
         let statistics = self.statistics();
         let now = Instant::now().into_std();
-        let mut disagreements = self.disagreements.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disagreements = self.disagreements.lock();
         disagreements.retain(|node| view.members.contains_key(&node));
         let mut overrides = StandingOverrides::new();
         for member in view.members.values().filter(|member| member.node != view.own) {
@@ -226,7 +227,7 @@ impl ClusterState {
     pub fn membership(&self) -> Option<MembershipReport> {
         let discovery = self.discovery()?;
         let counters = discovery.counters();
-        let counts = self.disagreements.lock().unwrap_or_else(PoisonError::into_inner).counts();
+        let counts = self.disagreements.lock().counts();
         Some(MembershipReport {
             turn_age: discovery.last_turn(),
             suspicion_multiplier: 1 + counters.gossip.health_level,
@@ -266,7 +267,7 @@ impl ClusterState {
     /// Whether initial discovery has found all members. Once true, it stays true.
     pub fn is_complete(&self) -> bool {
         if !self.is_complete.load(Ordering::Relaxed) {
-            let initial_sync = *self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner);
+            let initial_sync = *self.initial_sync.lock();
             let is_complete = initial_sync.is_complete(&self.snapshot.load().view, Instant::now());
             self.is_complete.fetch_or(is_complete, Ordering::Relaxed);
         }
@@ -572,11 +573,11 @@ mod tests {
         }
         assert_eq!(cluster_state.members().members[0].state, "suspect");
         assert_eq!(cluster_state.roster().nodes()[0].standing, Standing::Suspect);
-        assert_eq!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers, 1);
+        assert_eq!(cluster_state.disagreements.lock().counts().down_and_answers, 1);
         while cluster_state.members().members[0].state != "down" {
             changed.changed().await.expect("the roster is there");
         }
-        assert_eq!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers, 1);
+        assert_eq!(cluster_state.disagreements.lock().counts().down_and_answers, 1);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use lineside_distribution::{DesiredState, LocalFiles};
 use lineside_mesh::Mesh;
 use lineside_node::{Node, VersionId};
 use lineside_wire::{DesiredParams, DesiredResult, NodeId, UsedModel};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Notify, watch},
@@ -138,7 +139,7 @@ impl Desired {
 
     /// Returns the withdrawn versions that still respond here, until their replacements have loaded.
     pub(super) fn outgoing(&self) -> Vec<VersionId> {
-        self.gate.as_ref().map(|gate| lock(gate).outgoing()).unwrap_or_default()
+        self.gate.as_ref().map(|gate| gate.lock().outgoing()).unwrap_or_default()
     }
 
     /// Changes the state, and enforces the result before anything can report it.
@@ -157,7 +158,7 @@ impl Desired {
     }
 
     fn update_gate(&self, change: impl FnOnce(&mut Gate)) {
-        if let Some(mut gate) = self.gate.as_ref().map(lock) {
+        if let Some(mut gate) = self.gate.as_ref().map(|gate| gate.lock()) {
             change(&mut gate);
             gate.update(&self.get(), self.is_behind());
         }
@@ -191,7 +192,7 @@ impl Desired {
             self.current_at_ms.store(now, Ordering::Release);
             self.caught_up.notify_waiters();
             sleep(RENEW_INTERVAL).await;
-            if self.gate.as_ref().is_some_and(|gate| lock(gate).follows_node()) {
+            if self.gate.as_ref().is_some_and(|gate| gate.lock().follows_node()) {
                 self.update_gate(|_| ());
             }
         }
@@ -200,8 +201,4 @@ impl Desired {
 
 fn has_lapsed(since_ms: u64) -> bool {
     LEASE <= Duration::from_millis(now_ms().abs_diff(since_ms))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -21,6 +21,7 @@ use lineside_wire::{
     OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
     RollbackResult, decode_part, method,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -67,25 +68,21 @@ impl Fetching {
         Arc::new(Self { partial, received: Mutex::new(received), progress_at: Mutex::new(Instant::now()) })
     }
 
-    fn received(&self) -> MutexGuard<'_, Vec<bool>> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Marks a piece as written.
     pub(crate) fn arrived(&self, piece: u32) {
-        if let Some(received) = self.received().get_mut(piece as usize) {
+        if let Some(received) = self.received.lock().get_mut(piece as usize) {
             *received = true;
         }
-        *self.progress_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.progress_at.lock() = Instant::now();
     }
 
     /// Whether the push has been idle for longer than [`PUSH_IDLE_TIMEOUT`].
     pub(crate) fn is_abandoned(&self) -> bool {
-        PUSH_IDLE_TIMEOUT < self.progress_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        PUSH_IDLE_TIMEOUT < self.progress_at.lock().elapsed()
     }
 
     fn has(&self, piece: u32) -> bool {
-        self.received().get(piece as usize).copied().unwrap_or_default()
+        self.received.lock().get(piece as usize).copied().unwrap_or_default()
     }
 
     /// Returns the stored pieces, as ranges.
@@ -100,7 +97,8 @@ impl Fetching {
 
     fn ranges(&self, wanted: bool) -> Vec<(u32, u32)> {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
-        for (piece, _) in (0..).zip(self.received().iter()).filter(|(_, received)| **received == wanted) {
+        for (piece, _) in (0..).zip(self.received.lock().iter()).filter(|(_, received)| **received == wanted)
+        {
             match ranges.last_mut() {
                 Some((first, count)) if *first + *count == piece => *count += 1,
                 Some(_) | None => ranges.push((piece, 1)),
@@ -220,7 +218,7 @@ impl PieceServer {
 
     /// Locks the pushes in progress.
     pub(crate) fn offered(&self) -> MutexGuard<'_, Vec<Arc<Fetching>>> {
-        self.offered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.offered.lock()
     }
 
     /// Returns the pushes in progress with this content.
@@ -244,7 +242,7 @@ impl PieceServer {
     fn reserve(&self, pace: &Mutex<Pace>, bytes: usize, wait_max: Duration) -> Result<Reservation, Duration> {
         let load = self.node.load();
         let calls = self.node.usage().iter().map(|model| model.calls).sum();
-        let mut pace = pace.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pace = pace.lock();
         pace.saw(load.running, load.slots, calls);
         let now = Instant::now();
         let wait = pace.take_within(bytes, now, wait_max)?;

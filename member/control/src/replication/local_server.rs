@@ -1,15 +1,12 @@
 //! Exposes the local job replication server to other members.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use lineside_jobs::ServerPorts;
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{Fault, FaultCode, NodeId, ReplicationConnectParams, ReplicationPort, decode_part};
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -95,7 +92,7 @@ impl LocalServer {
 
     /// Sets or clears the problem for a subject.
     pub(super) fn set_problem(&self, subject: Subject, problem: Option<String>) {
-        let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problems = self.problems.lock();
         let Some(problem) = problem else { return drop(problems.remove(&subject)) };
         let grace = match subject {
             Subject::Server | Subject::Members => Duration::ZERO,
@@ -107,7 +104,7 @@ impl LocalServer {
 
     /// Clears the problems that a successful connection resolves. A gateway needs to reach only one server.
     pub(super) fn set_reached(&self, wanted: ReplicationConnectParams) {
-        let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problems = self.problems.lock();
         let is_for_clients = |subject: &Subject| matches!(subject, Subject::Connection(_, Port::Clients));
         problems.retain(|subject, _| match wanted.port {
             ReplicationPort::Clients => !is_for_clients(subject),
@@ -117,13 +114,13 @@ impl LocalServer {
 
     /// Clears all connection problems, because the servers may have moved.
     pub(super) fn clear_unreachable(&self) {
-        let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problems = self.problems.lock();
         problems.retain(|subject, _| !matches!(subject, Subject::Connection(..)));
     }
 
     /// Returns the most important problem that needs an operator.
     pub fn problem(&self, now: Instant) -> Option<String> {
-        let problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let problems = self.problems.lock();
         problems.values().find(|(report_from, _)| *report_from <= now).map(|(_, problem)| problem.clone())
     }
 

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -20,6 +20,7 @@ use lineside_member_control::{
 };
 use lineside_mesh::{Destination, Incoming, Mesh, Outbound, Served};
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part, wall_clock};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{
@@ -278,7 +279,7 @@ impl Keepers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, UNIX_EPOCH},
@@ -20,6 +20,7 @@ use lineside_member_control::{cluster::local_member::LocalMember, data_dir::stat
 use lineside_records::{Member, NewRecord, Settings, Store};
 use lineside_station::{Inspection, StationConfig};
 use lineside_wire::{Diagnostic, NodeId, Severity, wall_clock};
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::{sync::watch, time::sleep};
 
@@ -119,10 +120,10 @@ impl Recorder {
                 Ok(())
             };
             if let Err(error) = self.worker.run(open).await {
-                *self.failure() = Some(error.to_string());
+                *self.failure.lock() = Some(error.to_string());
             }
         } else {
-            *self.failure() = None;
+            *self.failure.lock() = None;
         }
         self.update_settings();
     }
@@ -176,14 +177,10 @@ impl Recorder {
             }
         }
         let failure = outcome.map(|store| drop(self.store.set(store))).err().map(|error| error.to_string());
-        let before = std::mem::replace(&mut *self.failure(), failure.clone());
+        let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
         if let Some(error) = failure.filter(|error| before.as_ref() != Some(error)) {
             tracing::error!(error, "cannot open the record store: nothing is recorded");
         }
-    }
-
-    fn failure(&self) -> MutexGuard<'_, Option<String>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the store, or `None` if this member has never recorded.
@@ -193,7 +190,7 @@ impl Recorder {
     pub(super) fn store(&self) -> Result<Option<&Store>, String> {
         match self.store.get() {
             Some(store) => Ok(Some(store)),
-            None => self.failure().clone().map_or(Ok(None), Err),
+            None => self.failure.lock().clone().map_or(Ok(None), Err),
         }
     }
 

@@ -6,7 +6,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use lineside_member_config::{SECRETS_DIRECTORY, draft, load_pushed};
 use lineside_mesh::{Incoming, Served};
 use lineside_station::{Camera, CameraConfig, CameraError, CameraMode, StationConfig, TestFailure};
 use lineside_wire::{Fault, FaultCode, PayloadBuilder, decode_part};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::{
@@ -215,7 +216,7 @@ impl Cameras {
 
     /// At the limit, returns the last use of the preview to evict. Other stations keep their newest preview.
     fn eviction_candidate(&self, station: &StationConfig) -> Option<Instant> {
-        let all = self.previews();
+        let all = self.previews.lock();
         let is_evictable = |one: &&Preview| {
             one.belongs_to(station)
                 || all.iter().any(|other| other.station == one.station && one.last_used < other.last_used)
@@ -236,7 +237,7 @@ impl Cameras {
     }
 
     async fn close(&self, should_close: impl Fn(&Preview) -> bool) {
-        let closed = Vec::from_iter(self.previews().extract_if(.., |preview| should_close(preview)));
+        let closed = Vec::from_iter(self.previews.lock().extract_if(.., |preview| should_close(preview)));
         for preview in closed {
             preview.camera.stop().await;
         }
@@ -251,12 +252,12 @@ impl Cameras {
     ) -> Result<Option<Camera>, Fault> {
         let _permit = self.open_permit.acquire().await;
         let settings = (station.camera.clone(), secrets);
-        if let Some(preview) = self.previews().iter_mut().find(|preview| preview.settings == settings) {
+        if let Some(preview) = self.previews.lock().iter_mut().find(|preview| preview.settings == settings) {
             preview.last_used = Instant::now();
             return Ok(Some(preview.camera.clone()));
         }
         self.evict_for(&station).await;
-        if self.previews().len() >= PREVIEWS_MAX {
+        if self.previews.lock().len() >= PREVIEWS_MAX {
             let text = format!(
                 "{PREVIEWS_MAX} cameras are being tested on this machine: try again in {IDLE_TIMEOUT:?}"
             );
@@ -282,7 +283,7 @@ impl Cameras {
             .await?;
         }
         let camera = Camera::start(&name, config);
-        self.previews().push(Preview {
+        self.previews.lock().push(Preview {
             station: name,
             settings,
             camera: camera.clone(),
@@ -297,10 +298,6 @@ impl Cameras {
         written.map_err(|error| {
             Fault::new(FaultCode::Busy, format!("the camera's secret cannot be written: {error}"))
         })
-    }
-
-    fn previews(&self) -> MutexGuard<'_, Vec<Preview>> {
-        self.previews.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

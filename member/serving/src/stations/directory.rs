@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicUsize},
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
 };
 
 use lineside_certs::AuditLog;
@@ -18,6 +18,7 @@ use lineside_mesh::{Destination, Mesh};
 use lineside_node::NodeService;
 use lineside_station::{StationHandle, Status};
 use lineside_wire::{Fault, FaultCode};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{
@@ -104,7 +105,7 @@ impl Directory {
 
     /// Locks the pairs' store. No other lock is taken while this one is held.
     pub(super) fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store.lock()
     }
 
     /// Applies `test` to the state of keepalived's check. Returns `false` without a gateway.
@@ -113,7 +114,7 @@ impl Directory {
     }
 
     pub(super) fn stations(&self) -> MutexGuard<'_, BTreeMap<String, LocalStation>> {
-        self.stations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stations.lock()
     }
 
     pub(super) fn has_pair(&self, station: &str) -> bool {

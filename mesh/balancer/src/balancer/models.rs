@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use arc_swap::ArcSwap;
 use lineside_mesh::SHARED_STREAM_BYTES_MAX;
 use lineside_wire::ModelName;
+use parking_lot::Mutex;
 
 use super::sizes::{SizeClass, Sizes};
 use crate::latency::Latencies;
@@ -89,7 +90,7 @@ impl Models {
         if snapshot.len() >= MODELS_MAX {
             return None;
         }
-        let _guard = self.updating.try_lock().ok()?;
+        let _guard = self.updating.try_lock()?;
         let mut updated = BTreeMap::clone(&self.by_name.load());
         if updated.len() >= MODELS_MAX {
             return None;
@@ -124,7 +125,7 @@ impl Models {
             latency.baseline_us.store(baseline_us, Relaxed);
         }
         if snapshot.len() >= MODELS_MAX
-            && let Ok(_guard) = self.updating.try_lock()
+            && let Some(_guard) = self.updating.try_lock()
         {
             let mut updated = BTreeMap::clone(&self.by_name.load());
             updated.retain(|_, model| now < model.used_at.load(Relaxed) + IN_USE_FOR_US);

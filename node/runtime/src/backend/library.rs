@@ -3,10 +3,11 @@
 use std::{
     num::NonZeroUsize,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use ort::{environment::Environment, logging::LogLevel, session::builder::SessionBuilder};
+use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
 use super::{allocator, guarded, pools::shared_pool};
@@ -44,7 +45,7 @@ impl OnnxRuntime {
     pub fn load_with_pool(library: &Path, threads: NonZeroUsize) -> Result<Self, LibraryError> {
         let unusable = |text: String| LibraryError::Unusable(text);
         let library = std::path::absolute(library).map_err(|error| unusable(error.to_string()))?;
-        let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = LOADED.lock();
         if let Some((from, runtime)) = &*loaded {
             return if *from == library {
                 Ok(runtime.clone())

@@ -7,7 +7,6 @@
 use std::{
     collections::BTreeSet,
     num::NonZeroUsize,
-    sync::{Mutex, PoisonError},
     thread::{self, JoinHandle},
 };
 
@@ -15,6 +14,7 @@ use ort::{
     environment::{GlobalThreadPoolOptions, ThreadManager},
     session::builder::SessionBuilder,
 };
+use parking_lot::Mutex;
 
 use super::STACK_BYTES;
 use crate::threads::yield_to_the_network;
@@ -34,7 +34,7 @@ pub(super) struct OwnPool(String);
 
 impl OwnPool {
     pub(super) fn reserve(model: &str) -> Option<Self> {
-        let mut owners = OWNERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners = OWNERS.lock();
         let has_capacity = match owners.iter().filter(|owner| *owner == model).count() {
             0 => owners.iter().collect::<BTreeSet<_>>().len() < OWN_POOLS_MAX,
             own => own < POOLS_PER_MODEL_MAX,
@@ -58,7 +58,7 @@ impl OwnPool {
 
 impl Drop for OwnPool {
     fn drop(&mut self) {
-        let mut owners = OWNERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners = OWNERS.lock();
         if let Some(at) = owners.iter().position(|owner| *owner == self.0) {
             owners.swap_remove(at);
         }

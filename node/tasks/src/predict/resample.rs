@@ -3,7 +3,9 @@
 //! The pixels equal Pillow's, or OpenCV's for [`Filter::Linear`], which takes the same fixed-point arithmetic and order
 //! of passes. Only the pixels inside the input are computed, so memory does not depend on the image's proportions.
 
-use std::{collections::VecDeque, f64::consts::PI, ops::Range, sync::Mutex, thread};
+use std::{collections::VecDeque, f64::consts::PI, ops::Range, thread};
+
+use parking_lot::Mutex;
 
 use super::{
     geometry::{Axis, Placement},
@@ -98,7 +100,7 @@ fn in_bands<T: Sync>(rows: &[T], bytes: &mut [u8], threads: usize, fill: impl Fn
 /// Calls `each` for every item, on `threads` threads. The calling thread is one of them.
 pub(super) fn in_parallel<T>(items: impl Iterator<Item = T> + Send, threads: usize, each: impl Fn(T) + Sync) {
     let items = Mutex::new(items);
-    let next = || items.lock().ok()?.next();
+    let next = || items.lock().next();
     let work = || std::iter::from_fn(next).for_each(&each);
     thread::scope(|scope| {
         for _ in 1..threads {

@@ -6,11 +6,12 @@ mod tests;
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use lineside_wire::{ModelName, PartCounts};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::time::Instant;
 
@@ -62,13 +63,13 @@ impl Quality {
             return;
         }
         let minute = self.minute(now);
-        if let Some(entry) = self.0.models.read().unwrap_or_else(PoisonError::into_inner).get(model) {
+        if let Some(entry) = self.0.models.read().get(model) {
             return entry.lock().add(part, minute, now);
         }
         if part.verdict == Verdict::Error {
             return;
         }
-        let mut models = self.0.models.write().unwrap_or_else(PoisonError::into_inner);
+        let mut models = self.0.models.write();
         if models.len() >= MODELS_MAX
             && let Some(oldest) = models.values().min_by_key(|entry| entry.lock().judged_at).cloned()
         {
@@ -81,7 +82,7 @@ impl Quality {
     /// Starts to follow a station, in place of an earlier one with its name.
     #[must_use]
     pub fn station(&self, name: &str, models: &[&str]) -> StationQuality {
-        let mut restored = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut restored = self.0.restored.lock();
         let entry = |model: &&str| {
             let at = restored
                 .iter()
@@ -89,7 +90,7 @@ impl Quality {
             at.map_or_else(|| Entry::new(model, Some(name)), |at| restored.swap_remove(at))
         };
         let entries: Vec<_> = models.iter().map(entry).collect();
-        let mut stations = self.0.stations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stations = self.0.stations.lock();
         stations.retain(|_, entries| entries.iter().any(|entry| entry.strong_count() > 0));
         stations.insert(name.to_owned(), entries.iter().map(Arc::downgrade).collect());
         StationQuality { quality: self.clone(), entries }
@@ -113,7 +114,7 @@ impl Quality {
     #[must_use]
     pub fn baselines(&self, now: Instant) -> Vec<Baseline> {
         let mut entries = self.entries();
-        let restored = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
+        let restored = self.0.restored.lock();
         // A station that does not start within its idle time is gone.
         entries.extend(restored.iter().filter(|entry| !entry.lock().is_idle(now)).cloned());
         let baseline =
@@ -123,8 +124,8 @@ impl Quality {
 
     /// Continues from baselines that were saved `ago`. To be called before the first part.
     pub fn restore(&self, baselines: Vec<Baseline>, ago: Duration, now: Instant) {
-        let mut models = self.0.models.write().unwrap_or_else(PoisonError::into_inner);
-        let mut stations = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut models = self.0.models.write();
+        let mut stations = self.0.restored.lock();
         for baseline in baselines {
             let entry = Entry::new(&baseline.model, baseline.station.as_deref());
             *entry.lock() = Source::restored(baseline, ago, now);
@@ -171,9 +172,8 @@ impl Quality {
     }
 
     fn entries(&self) -> Vec<Arc<Entry>> {
-        let mut entries: Vec<_> =
-            self.0.models.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
-        let stations = self.0.stations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries: Vec<_> = self.0.models.read().values().cloned().collect();
+        let stations = self.0.stations.lock();
         entries.extend(stations.values().flatten().filter_map(Weak::upgrade));
         entries
     }
@@ -184,7 +184,7 @@ impl StationQuality {
     #[must_use]
     pub fn with_models(&self, name: &str, models: &[&str]) -> Self {
         let kept = self.entries.iter().filter(|entry| models.contains(&entry.model.as_str())).cloned();
-        self.quality.0.restored.lock().unwrap_or_else(PoisonError::into_inner).extend(kept);
+        self.quality.0.restored.lock().extend(kept);
         self.quality.station(name, models)
     }
 
@@ -224,6 +224,6 @@ impl Entry {
     }
 
     fn lock(&self) -> MutexGuard<'_, Source> {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner)
+        self.source.lock()
     }
 }

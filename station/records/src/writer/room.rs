@@ -9,7 +9,7 @@ use super::{OVERHEAD_BYTES, Writer};
 use crate::{
     NoImage,
     growth::{Occupancy, fitting},
-    health::{Severity, lock},
+    health::Severity,
     images::size_on_disk,
     queue::Entry,
     retention::rows_kept,
@@ -60,7 +60,7 @@ impl Writer {
 
     /// Returns the most that rows and images may take.
     pub(super) fn limit(&self) -> u64 {
-        lock(&self.shared.queue).settings.bytes_max.saturating_sub(OVERHEAD_BYTES)
+        self.shared.queue.lock().settings.bytes_max.saturating_sub(OVERHEAD_BYTES)
     }
 
     /// Returns whether the file system gives back what is deleted. Btrfs and ZFS do so at their next commit, and not at
@@ -91,7 +91,7 @@ impl Writer {
         let available = space.available_for_images(images, rows);
         let age_ms =
             self.usage.oldest.map_or(0, |oldest| self.now().store_ms.saturating_sub(oldest.store_ms));
-        let days_max = lock(&self.shared.queue).settings.days_max;
+        let days_max = self.shared.queue.lock().settings.days_max;
         self.shared.monitor.update_retention(|retention| {
             retention.capacity = (rows + images).saturating_add(available);
             retention.rows_kept = rows_kept(rows, limit, age_ms, days_max);

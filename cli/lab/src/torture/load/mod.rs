@@ -16,7 +16,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -42,6 +42,7 @@ use crate::{
     inference::{Inference, Input, ModelReply, Sequence, Values, infer_http, infer_quic, infer_rpc},
     ledger::{Ended, Ledger, Sums},
 };
+use parking_lot::{Mutex, MutexGuard};
 use sequences::SequenceCaller;
 
 pub(super) use jobs::wait_for_replication;
@@ -195,7 +196,7 @@ impl Load {
 
 impl Shared {
     pub(super) fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tally.lock()
     }
 
     pub(super) const fn ledger(&self) -> &Ledger {
@@ -211,7 +212,7 @@ impl Shared {
     pub(super) fn burst(&self, on: bool) {
         self.bursting.store(on, Relaxed);
         if !on {
-            *self.burst_ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.burst_ended.lock() = Some(Instant::now());
         }
     }
 
@@ -228,7 +229,7 @@ impl Shared {
 
     /// Whether a burst is active, or has just ended.
     fn is_overloaded(&self) -> bool {
-        let ended = *self.burst_ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = *self.burst_ended.lock();
         self.bursting.load(Relaxed) || ended.is_some_and(|ended| Instant::now() < ended + BURST_COOLDOWN)
     }
 
@@ -306,7 +307,7 @@ impl Shared {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<(usize, Http)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 
     /// Returns a connection to the idle pool.

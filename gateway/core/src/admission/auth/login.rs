@@ -7,7 +7,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use std::{
 use http::{HeaderMap, StatusCode};
 use lineside_certs::{AccessRole, WholeApiKey};
 use lineside_wire::{ApiKey, NAMED_METHODS};
+use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -54,7 +55,7 @@ pub struct Session {
 
 impl Logins {
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     fn startup(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
@@ -169,7 +170,7 @@ fn new_key(name: String, methods: Vec<String>, expires: u64) -> (WholeApiKey, Ap
         hash: key.hash().into(),
         name,
         models: vec!["*".to_owned()],
-        methods,
+        methods: methods.into(),
         expires: Some(expires),
         rate: None,
         burst: None,

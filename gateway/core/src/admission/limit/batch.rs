@@ -3,10 +3,9 @@
 //! Otherwise its first calls would use up the quota that its last ones need, and a batch that costs more than the burst
 //! could never be served whole.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
 
 use super::ClientKey;
 
@@ -21,10 +20,10 @@ impl Batch {
     }
 
     pub(super) fn paid(&self, key: ClientKey) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).copied().unwrap_or(0)
+        self.0.lock().get(&key).copied().unwrap_or(0)
     }
 
     pub(super) fn add(&self, key: ClientKey, count: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default() += count;
+        *self.0.lock().entry(key).or_default() += count;
     }
 }

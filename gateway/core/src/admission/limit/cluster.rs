@@ -1,9 +1,6 @@
 //! Drives the [`Exchange`] with a gateway's limiters. The member calls these methods, off the request path.
 
-use std::{
-    sync::{MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::time::Instant;
 
 use lineside_wire::{NodeId, UsageReport};
 
@@ -13,12 +10,12 @@ impl RateLimits {
     /// Starts or continues counting usage for the cluster. Call it every
     /// [`EXCHANGE_INTERVAL`](super::EXCHANGE_INTERVAL).
     pub fn count_usage(&self, now: Instant) {
-        self.collect(self.exchange().get_or_insert_with(|| Exchange::new(rand::random(), now)), now);
+        self.collect(self.exchange.lock().get_or_insert_with(|| Exchange::new(rand::random(), now)), now);
     }
 
     /// Stops counting usage for the cluster. Existing debts expire over time.
     pub fn stop_counting_usage(&self) {
-        let mut exchange = self.exchange();
+        let mut exchange = self.exchange.lock();
         *exchange = None;
         let (limits, keys) = (self.limits.load(), self.keys.load());
         limits.all().chain(keys.limiters()).for_each(|limiter| limiter.store.stop_counting());
@@ -26,7 +23,7 @@ impl RateLimits {
 
     /// Returns the usage that this gateway has admitted; `None` while it is not counting.
     pub fn usage_report(&self, now: Instant) -> Option<UsageReport> {
-        let mut exchange = self.exchange();
+        let mut exchange = self.exchange.lock();
         let exchange = exchange.as_mut()?;
         self.collect(exchange, now);
         Some(exchange.report(self.limit_settings()))
@@ -34,7 +31,7 @@ impl RateLimits {
 
     /// Charges the usage in a peer's report.
     pub fn subtract_usage(&self, peer: NodeId, report: &UsageReport, requested_at: Instant, now: Instant) {
-        let mut exchange = self.exchange();
+        let mut exchange = self.exchange.lock();
         let Some(exchange) = exchange.as_mut() else { return };
         // Collect local usage first, or the cluster's debt would replace it instead of adding to it.
         self.collect(exchange, now);
@@ -59,10 +56,6 @@ impl RateLimits {
         let (limits, keys) = (self.limits.load(), self.keys.load());
         exchange.collect(limits.all().chain(keys.limiters()), now);
     }
-
-    fn exchange(&self) -> MutexGuard<'_, Option<Exchange>> {
-        self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[cfg(test)]
@@ -81,7 +74,16 @@ mod tests {
     fn key() -> ApiKey {
         let (models, methods) = (vec!["*".to_owned()], vec!["infer".to_owned()]);
         let (id, hash, name) = ([1; 8].into(), [2; 32].into(), "press".to_owned());
-        ApiKey { id, hash, name, models, methods, expires: None, rate: Some(1), burst: Some(7) }
+        ApiKey {
+            id,
+            hash,
+            name,
+            models,
+            methods: methods.into(),
+            expires: None,
+            rate: Some(1),
+            burst: Some(7),
+        }
     }
 
     fn gateway(now: Instant) -> Arc<Shared> {

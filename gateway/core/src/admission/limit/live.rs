@@ -1,11 +1,9 @@
 //! The gateway's current rate limits, shared by all its shards and replaced on reload.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use super::{Allowances, ClientKey, Cost, Demand, Exchange, Limiter, Limits, NameHasher, RateLimited};
 use crate::{

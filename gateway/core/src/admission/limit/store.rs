@@ -9,7 +9,7 @@ use std::{
         hash_map::{Entry, RandomState},
     },
     hash::BuildHasher,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,6 +18,7 @@ use governor::{
     state::{StateStore, keyed::ShrinkableKeyedStateStore},
 };
 use lineside_wire::NodeId;
+use parking_lot::Mutex;
 
 use super::{CLIENTS_PER_NETWORK, ClientKey, DELAY_MAX, NAMES_PER_ADDRESS, network_key};
 
@@ -125,11 +126,6 @@ struct Inner {
     hasher: RandomState,
 }
 
-/// Locks `mutex`, ignoring poison: every intermediate state here is valid.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl BucketStore {
     pub(super) fn new(clients_max: usize) -> Self {
         Self(Arc::new(Inner::new(clients_max)))
@@ -138,7 +134,7 @@ impl BucketStore {
     /// Returns whether `client`, which must not be a [`ClientKey::Name`], has its own bucket.
     pub(super) fn contains(&self, client: ClientKey) -> bool {
         let bucket = Bucket::from(client);
-        lock(self.0.shard(bucket)).states.contains_key(&bucket)
+        self.0.shard(bucket).lock().states.contains_key(&bucket)
     }
 
     /// Postpones the refill of an admitted client's bucket by `debt`.
@@ -162,7 +158,7 @@ impl BucketStore {
     pub(super) fn promise_models(&self, is_waived: bool) -> ClientKey {
         let (mut latest, mut model) = (Nanos::default(), ClientKey::OtherModels);
         for shard in &self.0.shards {
-            for (bucket, state) in lock(shard).states.iter_mut().take(PROMISED_MODELS_MAX) {
+            for (bucket, state) in shard.lock().states.iter_mut().take(PROMISED_MODELS_MAX) {
                 state.promise(is_waived);
                 if latest < state.full_at {
                     latest = state.full_at;
@@ -185,16 +181,16 @@ impl BucketStore {
 
     /// Takes the usage since the last call. The first call starts the counting.
     pub(super) fn take_pending(&self) -> impl Iterator<Item = (Bucket, u64)> {
-        self.0.shards.iter().filter_map(|shard| lock(shard).pending.replace(HashMap::new())).flatten()
+        self.0.shards.iter().filter_map(|shard| shard.lock().pending.replace(HashMap::new())).flatten()
     }
 
     pub(super) fn stop_counting(&self) {
-        self.0.shards.iter().for_each(|shard| lock(shard).pending = None);
+        self.0.shards.iter().for_each(|shard| shard.lock().pending = None);
     }
 
     /// Advances the time at which a cluster bucket is full.
     pub(super) fn charge_cluster(&self, bucket: Bucket, advance: impl FnOnce(Duration) -> Duration) {
-        let states = &mut lock(self.0.shard(bucket)).states;
+        let states = &mut self.0.shard(bucket).lock().states;
         // Clients of other gateways must not push local clients into the overflow bucket.
         if self.0.shard_capacity / 2 <= states.len() && !states.contains_key(&bucket) {
             return;
@@ -235,7 +231,7 @@ impl Inner {
 
     /// Removes an evicted bucket from its groups.
     fn leave_groups(&self, bucket: Bucket, address: u128) {
-        let mut sizes = lock(&self.group_sizes);
+        let mut sizes = self.group_sizes.lock();
         for group in Group::all(bucket, address) {
             if let Some(size) = sizes.remove(&group).filter(|size| 1 < *size) {
                 sizes.insert(group, size - 1);
@@ -249,7 +245,7 @@ impl Inner {
     fn update<T>(&self, mut client: ClientKey, change: impl FnOnce(&mut State) -> (T, Option<u64>)) -> T {
         loop {
             let bucket = Bucket::from(client);
-            let mut shard = lock(self.shard(bucket));
+            let mut shard = self.shard(bucket).lock();
             let Shard { states, pending } = &mut *shard;
             // A flood of addresses must not make verified clients share a quota. The cluster bounds their number.
             let has_room =
@@ -258,12 +254,12 @@ impl Inner {
             let mut state = match &entry {
                 Entry::Occupied(existing) => *existing.get(),
                 Entry::Vacant(_) if has_room => State::default(),
-                Entry::Vacant(_) => return change(&mut lock(&self.overflow)).0,
+                Entry::Vacant(_) => return change(&mut self.overflow.lock()).0,
             };
             // A client known only from other gateways' reports joins its groups like a new one.
             let joining = match client {
                 ClientKey::Name { address, .. } | ClientKey::Address(address) if state.address.is_none() => {
-                    Some((address, lock(&self.group_sizes)))
+                    Some((address, self.group_sizes.lock()))
                 }
                 _ => None,
             };
@@ -330,7 +326,7 @@ impl StateStore for BucketStore {
 impl ShrinkableKeyedStateStore<Charge> for BucketStore {
     fn retain_recent(&self, drop_below: Nanos) {
         for shard in &self.0.shards {
-            lock(shard).states.retain(|bucket, state| {
+            shard.lock().states.retain(|bucket, state| {
                 let keep = drop_below < state.full_at.max(state.cluster_full_at);
                 if let Some(address) = state.address.filter(|_| !keep) {
                     self.0.leave_groups(*bucket, address);
@@ -341,7 +337,7 @@ impl ShrinkableKeyedStateStore<Charge> for BucketStore {
     }
 
     fn len(&self) -> usize {
-        self.0.shards.iter().map(|shard| lock(shard).states.len()).sum()
+        self.0.shards.iter().map(|shard| shard.lock().states.len()).sum()
     }
 
     fn is_empty(&self) -> bool {

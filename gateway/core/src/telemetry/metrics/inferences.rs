@@ -7,13 +7,14 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use lineside_wire::{FaultCode, ModelName, ModelVersion, RunReport};
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
@@ -158,7 +159,7 @@ impl ModelCounters {
     }
 
     fn count_verdict(&self, version: ModelVersion, verdict: String) {
-        let mut series = self.verdict_series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.verdict_series.lock();
         if let Some((.., count)) = series.iter_mut().find(|own| own.0 == version && own.1 == verdict) {
             *count += 1;
             return;
@@ -179,7 +180,7 @@ impl ModelCounters {
             calls: of(succeeded).wrapping_add(failed),
             failed,
             times: self.times.0.each_ref().map(of),
-            verdicts: self.verdicts.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            verdicts: self.verdicts.lock().clone(),
         }
     }
 }
@@ -233,7 +234,7 @@ pub(super) struct Inferences {
 impl Inferences {
     /// Counts an inference as pending, unless its model has no counters yet: a client may have invented the name.
     pub(super) fn begin(&self, model: &ModelName) -> Pending {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner).get(model).cloned();
+        let known = self.known.read().get(model).cloned();
         if let Some(model) = &known {
             model.pending.fetch_add(1, Relaxed);
         }
@@ -242,10 +243,10 @@ impl Inferences {
 
     pub(super) fn count(&self, model: Option<&ModelName>, outcome: Outcome<'_>) {
         let Some(model) = model else { return self.unknown.count(outcome) };
-        if let Some(counted) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(model) {
+        if let Some(counted) = self.known.read().get(model) {
             return counted.count(outcome);
         }
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         if known.len() < MODELS_MAX {
             known.entry(model.clone()).or_default().count(outcome);
         } else {
@@ -257,10 +258,10 @@ impl Inferences {
 impl Inferences {
     /// Counts a verdict of a model that has responded.
     pub(super) fn judge(&self, model: &ModelName, version: ModelVersion, word: &str) {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         let Some(model) = known.get(model) else { return };
         model.count_verdict(version, label_value(word));
-        let mut verdicts = model.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verdicts = model.verdicts.lock();
         match verdicts.iter().position(|(own, _)| own == word) {
             Some(at) => verdicts[at].1 = verdicts[at].1.wrapping_add(1),
             None if verdicts.len() < VERDICTS_MAX => verdicts.push((word.to_owned(), 1)),
@@ -270,13 +271,13 @@ impl Inferences {
 
     /// Returns each model's totals since the start.
     pub(super) fn totals(&self) -> Vec<(ModelName, Totals)> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         known.iter().map(|(name, model)| (name.clone(), model.totals())).collect()
     }
 
     /// Returns how many of each model's inferences have ended as `BUSY`.
     pub(super) fn busy(&self) -> Vec<(ModelName, u64)> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         let busy = |model: &ModelCounters| model.results.of(Some(FaultCode::Busy)).load(Relaxed);
         known.iter().map(|(name, model)| (name.clone(), busy(model))).collect()
     }
@@ -285,7 +286,7 @@ impl Inferences {
 impl Collector for Inferences {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let known: Vec<_> = {
-            let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+            let known = self.known.read();
             known.iter().map(|(name, model)| (name.clone(), Arc::clone(model))).collect()
         };
         let help = "Inferences. The result is ok or an error code";
@@ -333,7 +334,7 @@ impl Collector for Inferences {
         let help = "Verdicts of images, texts and table rows, for each model's latest 32 pairs of version and verdict";
         let mut family = encoder.encode_descriptor("lineside_verdicts", help, None, MetricType::Counter)?;
         for (name, model) in &known {
-            let series = model.verdict_series.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let series = model.verdict_series.lock().clone();
             for (version, verdict, count) in series {
                 let version = version.to_string();
                 let labels =

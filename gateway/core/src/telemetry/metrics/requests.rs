@@ -3,13 +3,11 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicU16, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU16, AtomicU64, Ordering::Relaxed},
 };
 
 use lineside_wire::ModelName;
+use parking_lot::RwLock;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -75,7 +73,7 @@ impl RouteCounters {
 impl ModelRequests {
     /// Counts a response. `exists` is checked before a name is first counted, since clients can invent names.
     pub(super) fn count(&self, model: &str, route: &'static str, status: u16, exists: impl FnOnce() -> bool) {
-        let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let models = self.0.read();
         let routes = models.get(model);
         if let Some(counters) = routes.and_then(|routes| routes.iter().find(|own| own.route == route)) {
             return counters.count(status);
@@ -85,7 +83,7 @@ impl ModelRequests {
         if !(is_counted || (has_room && exists())) {
             return;
         }
-        let mut models = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut models = self.0.write();
         let routes = models.entry(model.to_owned()).or_default();
         // Another shard may have added the route between the two locks.
         let at = routes.iter().position(|own| own.route == route).unwrap_or_else(|| {
@@ -97,7 +95,7 @@ impl ModelRequests {
 
     /// Counts the result of an unsuccessful request, if [`Self::count`] has counted it.
     pub(super) fn count_unsuccessful(&self, model: &str, route: &str, result: RequestResult) {
-        let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let models = self.0.read();
         if let Some(counters) = models.get(model).into_iter().flatten().find(|own| own.route == route) {
             counters.unsuccessful.count(result);
         }
@@ -105,7 +103,7 @@ impl ModelRequests {
 
     /// Returns every model's [`ResultCounters::rejections`], over all its routes.
     pub(super) fn rejections(&self) -> Vec<(String, (u64, u64))> {
-        let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let models = self.0.read();
         let sums = models.iter().map(|(name, routes)| {
             let counts = routes.iter().map(|route| route.unsuccessful.rejections());
             (name.clone(), counts.fold((0, 0), |sum, own| (sum.0 + own.0, sum.1 + own.1)))
@@ -115,7 +113,7 @@ impl ModelRequests {
 
     /// Returns the counters of every model.
     pub(super) fn counts(&self) -> Vec<(ModelName, Vec<RequestCounts>)> {
-        let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let models = self.0.read();
         let counts = models.iter().filter_map(|(name, routes)| {
             Some((name.parse().ok()?, routes.iter().map(RouteCounters::counts).collect()))
         });
@@ -128,7 +126,7 @@ impl Collector for ModelRequests {
         let help = "Requests as clients saw them, including those that reached no node";
         let mut family =
             encoder.encode_descriptor("lineside_model_requests", help, None, MetricType::Counter)?;
-        for (model, routes) in self.0.read().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (model, routes) in self.0.read().iter() {
             for RouteCounters { route, ok, rejected, denied, failed, .. } in routes {
                 // Zeros too: `rate` misses the first increase of a series that was not there before.
                 for (result, count) in

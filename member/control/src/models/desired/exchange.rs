@@ -15,7 +15,7 @@ use lineside_wire::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{Desired, LEASE, Peers, RENEW_INTERVAL, lock};
+use super::{Desired, LEASE, Peers, RENEW_INTERVAL};
 
 /// Timeout for one member's whole state. Commands wait meanwhile.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ impl Exchange {
 impl Desired {
     /// Records that the local state includes the state with this hash.
     pub(in crate::models) fn mark_merged(&self, digest: ContentHash) {
-        let merged = &mut lock(&self.exchange).merged;
+        let merged = &mut self.exchange.lock().merged;
         merged.retain(|merged| *merged != digest);
         merged.push_front(digest);
         merged.truncate(MERGED_MAX);
@@ -61,7 +61,7 @@ impl Desired {
 
     /// Whether the state of every responsive member has been merged.
     pub(in crate::models) fn is_complete(&self, roster: &Roster, own: NodeId) -> bool {
-        let mut exchange = lock(&self.exchange);
+        let mut exchange = self.exchange.lock();
         // A greeting that was too long has revision 0, and leaves the shared models out.
         let is_truncated = |row: &&MemberRow| row.member.as_ref().is_none_or(|member| member.revision == 0);
         let since = |node| (node, exchange.unannounced.get(&node).copied().unwrap_or_else(Instant::now));
@@ -78,7 +78,7 @@ impl Desired {
     ) -> &'static str {
         let mut members = cluster_state.changed();
         loop {
-            let next = lock(&self.exchange).next(&cluster_state.roster(), *own);
+            let next = self.exchange.lock().next(&cluster_state.roster(), *own);
             let Some((to, digest)) = next else {
                 drop(timeout(RENEW_INTERVAL, members.changed()).await);
                 continue;
@@ -88,7 +88,7 @@ impl Desired {
                 self.mark_merged(digest);
             } else {
                 tracing::debug!(node = %to.node, "a member's desired state did not arrive");
-                lock(&self.exchange).failed.insert(to.node, Instant::now());
+                self.exchange.lock().failed.insert(to.node, Instant::now());
             }
             self.fetched.notify_one();
         }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use lineside_member_config::Config;
 use lineside_member_control::cluster::address::{has_carrier, lacks_carrier};
 use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, TriggerConfig};
 use lineside_wire::{ModelName, ModelVersion, wall_clock};
+use parking_lot::MutexGuard;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{
@@ -80,7 +81,7 @@ impl Pair {
 impl Directory {
     /// Locks the pairs. Lock order: a caller that also needs the stations' lock takes that first.
     pub(crate) fn pairs(&self) -> MutexGuard<'_, BTreeMap<String, Pair>> {
-        self.pairs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pairs.lock()
     }
 
     /// Drops the pairs that `wanted` no longer has, or whose members or mode have changed.
