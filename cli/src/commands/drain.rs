@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use lineside_client::Client;
 use lineside_diagnosis::redundancy::{Loss, LossKind, losses};
-use lineside_wire::{Empty, MemberRow, method};
+use lineside_wire::{Empty, MemberRow, duration, method};
 
 pub(crate) use self::operator::Operator;
 use super::{
@@ -17,7 +17,6 @@ use super::{
     redundancy,
 };
 use crate::{
-    config::read_time,
     exit::{Exit, Failure, Outcome},
     output::{self, FormatArgs},
 };
@@ -176,7 +175,7 @@ fn served_only_by(rows: &[MemberRow], row: &MemberRow, exits: bool) -> Vec<Strin
 
 /// Parses `--timeout`, in the same format as durations in the settings.
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    read_time(text).ok_or_else(|| "expected a duration, such as 90s or 5m".to_owned())
+    duration::parse(text).ok_or_else(|| "expected a duration, such as 90s or 5m".to_owned())
 }
 
 async fn list_members(client: &Client) -> Result<Vec<MemberRow>, Failure> {

@@ -10,13 +10,13 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 use lineside_client::{Answer, CallError, Roster};
 use lineside_wire::{
-    CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, method, versions::explain,
+    CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, duration, method,
+    versions::explain,
 };
 use tokio::time::Instant;
 
 use super::connect::{ConnectArgs, call_failed, label};
 use crate::{
-    config::read_time,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs},
 };
@@ -63,7 +63,7 @@ Examples:
   lineside infer surface-defects --input image=@parts.f32 --shape image=10,1,64,64";
 
 fn deadline(text: &str) -> Result<Duration, String> {
-    read_time(text)
+    duration::parse(text)
         .filter(|time| !time.is_zero())
         .ok_or_else(|| "expected a duration, such as 500ms or 5s".to_owned())
 }

@@ -12,7 +12,7 @@ use lineside_certs::{
 use lineside_client::Client;
 use lineside_gateway::KeysMode;
 use lineside_wire::{
-    API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, matches_pattern, spelling,
+    API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, duration, matches_pattern, spelling,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,7 +23,6 @@ use super::{
     gateway_url,
 };
 use crate::{
-    config::read_time,
     exit::{Exit, Failure, Outcome},
     member::GatewayUrl,
     output::{self, Format, FormatArgs, Table, WithFormat, until, utc},
@@ -459,9 +458,9 @@ fn lifetime(text: &str) -> Result<Lifetime, String> {
     if text == "never" {
         return Ok(Lifetime(None));
     }
-    let days = |text: &str| DAY.checked_mul(text.strip_suffix('d')?.trim_end().parse().ok()?);
+
     let allowed = Duration::from_secs(1)..=API_KEY_LIFETIME_MAX;
-    let time = days(text).or_else(|| read_time(text)).filter(|time| allowed.contains(time));
+    let time = duration::parse(text).filter(|time| allowed.contains(time));
     time.map(|time| Lifetime(Some(time))).ok_or_else(|| {
         let most = API_KEY_LIFETIME_MAX.as_secs() / DAY.as_secs();
         format!("expected a duration from 1s to {most}d, such as 90d, or never")

@@ -6,12 +6,13 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_client::{Client, Standing};
 use lineside_gateway::time::unix_ms;
-use lineside_wire::{Empty, MemberRow, display::printable, gateway_method::REQUESTS_LIST, wall_clock};
+use lineside_wire::{
+    Empty, MemberRow, display::printable, duration, gateway_method::REQUESTS_LIST, wall_clock,
+};
 use serde::{Deserialize, Serialize};
 
 use super::connect::{ConnectArgs, label, members};
 use crate::{
-    config::read_time,
     exit::{Exit, Failure, Outcome},
     output::{self, FormatArgs, Table, ago, time_us, utc},
 };
@@ -54,7 +55,7 @@ struct Filter {
     #[arg(long)]
     status: Option<u16>,
     /// Only requests within this time, such as 15m
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| read_time(text).ok_or("expected a time such as 15m"))]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| duration::parse(text).ok_or("expected a time such as 15m"))]
     since: Option<Duration>,
 }
 

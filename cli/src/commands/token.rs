@@ -7,7 +7,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use lineside_certs::{TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, Token, TokenOrder, TokenRow, TokenState};
-use lineside_wire::Role;
+use lineside_wire::{Role, duration};
 use serde::Serialize;
 
 use super::{
@@ -15,7 +15,6 @@ use super::{
     connect::running_here,
 };
 use crate::{
-    config::read_time,
     exit::{Exit, Failure, Outcome},
     member,
     output::{self, Format, FormatArgs, Table, WithFormat, until, utc},
@@ -307,7 +306,7 @@ fn token_role(text: &str) -> Result<Role, String> {
 
 fn lifetime(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=TOKEN_LIFETIME_MAX;
-    read_time(text)
+    duration::parse(text)
         .filter(|time| allowed.contains(time))
         .ok_or_else(|| "expected a duration from 1s to 24h, such as 15m".to_owned())
 }

@@ -62,4 +62,4 @@ pub use settings::Settings;
 pub use show::{Style, sample};
 pub use stations::retention::trim_superseded;
 pub use stations::{draft, history as station_history, judging::Judging, recipes};
-pub use units::{Size, read_time};
+pub use units::Size;

@@ -16,10 +16,10 @@ use lineside_gateway::{
 use lineside_jobs::ReplicationSecret;
 use lineside_records::quality::AcceptedNok;
 use lineside_station::{ByteOrder, CameraMode, RegisterTable, S7Connection};
-use lineside_wire::ModelName;
+use lineside_wire::{ModelName, duration};
 use toml::{Spanned, de::DeValue};
 
-use super::units::{Size, read_size, read_time, write_size, write_time};
+use super::units::{Size, read_size, write_size};
 use crate::sections::{Control, DEFAULT_PORT, LogFormat, MaybeFile, Preset};
 
 /// The value that lets Lineside choose.
@@ -210,11 +210,13 @@ impl Setting for NonZeroU8 {
 
 impl Setting for Duration {
     fn read(raw: &Raw) -> Option<Self> {
-        raw.text().and_then(read_time)
+        // Whole microseconds, and few enough that they can be added to an instant.
+        let micros = raw.text().and_then(duration::parse)?.as_micros();
+        micros.try_into().ok().map(Duration::from_micros)
     }
 
     fn write(&self) -> toml::Value {
-        toml::Value::String(write_time(*self))
+        toml::Value::String(duration::display(*self).to_string())
     }
 }
 

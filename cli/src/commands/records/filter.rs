@@ -4,13 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use lineside_records::{Filter, Verdict};
-use lineside_wire::wall_clock;
+use lineside_wire::{duration, wall_clock};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::{
-    config::read_time,
-    exit::{Exit, Failure},
-};
+use crate::exit::{Exit, Failure};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -75,12 +72,11 @@ enum Time {
 
 impl Time {
     fn parse(text: &str) -> Result<Self, String> {
-        let days = || DAY.checked_mul(text.strip_suffix('d')?.parse().ok()?);
         let at = |text: &str| {
             let since_1970 = OffsetDateTime::parse(text, &Rfc3339).ok()? - OffsetDateTime::UNIX_EPOCH;
             since_1970.try_into().ok().map(Self::At)
         };
-        let ago = days().or_else(|| read_time(text)).map(Self::Ago);
+        let ago = duration::parse(text).map(Self::Ago);
         ago.or_else(|| at(text)).or_else(|| at(&format!("{text}T00:00:00Z"))).ok_or_else(|| {
             "expected a duration (30m, 8h, 7d), a date (2026-12-24), or a time with its offset \
              (2026-12-24T06:00:00+01:00)"

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use lineside_wire::duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// A duration, written as `250us`, `5ms`, `1.5s` or `2m`.
@@ -11,19 +12,7 @@ pub struct Span(pub Duration);
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let split = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(split);
-        let seconds = match unit.trim() {
-            "us" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => 0.0,
-        };
-        let time = number.trim().parse::<f64>().ok().filter(|_| seconds > 0.0);
-        let time = time.and_then(|number| Duration::try_from_secs_f64(number * seconds).ok());
-        time.map(Span).ok_or_else(|| {
+        duration::parse(&text).map(Span).ok_or_else(|| {
             de::Error::custom(format!("{text:?} is not a duration: write 250us, 5ms, 1.5s, 2m or 1h"))
         })
     }
@@ -32,13 +21,7 @@ impl<'de> Deserialize<'de> for Span {
 /// Formats the duration in its input syntax, with the largest unit that gives a whole number.
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let micros = self.0.as_micros();
-        let units = [("h", 3_600_000_000), ("m", 60_000_000), ("s", 1_000_000), ("ms", 1000)];
-        match units.into_iter().find(|(_, unit)| micros > 0 && micros.is_multiple_of(*unit)) {
-            Some((word, unit)) => write!(f, "{}{word}", micros / unit),
-            None if micros == 0 => f.write_str("0s"),
-            None => write!(f, "{micros}us"),
-        }
+        duration::display(self.0).fmt(f)
     }
 }
 
