@@ -13,6 +13,7 @@ use std::{
     time::SystemTime,
 };
 
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId, Role};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -236,7 +237,7 @@ fn has_partial_line(file: &mut File) -> io::Result<bool> {
 
 /// Formats a time as RFC 3339, in UTC.
 fn rfc3339(at: SystemTime) -> String {
-    let seconds = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let seconds = unix_seconds(at);
     let at = i64::try_from(seconds).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     let Some(at) = at else { return format!("{seconds} s after 1970") };
     let at = at.to_datetime();

@@ -16,6 +16,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use lineside_wire::time::unix_seconds;
 use lineside_wire::wall_clock;
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
@@ -64,7 +65,7 @@ impl Clock {
     /// Like [`Clock::system`], but with a custom time source, for tests and simulations.
     #[must_use]
     pub fn reading(system: fn() -> SystemTime) -> Self {
-        let floor = AtomicU64::new(seconds(built_at()));
+        let floor = AtomicU64::new(unix_seconds(built_at()));
         Self(Arc::new(Inner { system, floor, corrected: AtomicU64::new(0), started: Instant::now() }))
     }
 
@@ -115,7 +116,7 @@ impl Clock {
     ///
     /// This also resets the floor. A time before the build is certainly wrong, and is raised to the build time.
     pub fn correct(&self, now: SystemTime) {
-        let at_start = seconds(now.max(built_at())).saturating_sub(self.0.started.elapsed().as_secs());
+        let at_start = unix_seconds(now.max(built_at())).saturating_sub(self.0.started.elapsed().as_secs());
         self.0.floor.store(at_start, Ordering::Relaxed);
         self.0.corrected.store(at_start, Ordering::Relaxed);
     }
@@ -138,7 +139,7 @@ impl Clock {
         if not_after <= now {
             return Ok(());
         }
-        disk::write_whole(&directory.join(FILE), text(seconds(now)).as_bytes(), PUBLIC_MODE)
+        disk::write_whole(&directory.join(FILE), text(unix_seconds(now)).as_bytes(), PUBLIC_MODE)
     }
 
     /// Raises the floor to `at`, the `notBefore` of the local certificate, if the system time is before the build.
@@ -152,7 +153,7 @@ impl Clock {
 
     /// Raises the floor to at least `now`.
     fn raise(&self, now: SystemTime) {
-        let at_start = seconds(now).saturating_sub(self.0.started.elapsed().as_secs());
+        let at_start = unix_seconds(now).saturating_sub(self.0.started.elapsed().as_secs());
         self.0.floor.fetch_max(at_start, Ordering::Relaxed);
     }
 
@@ -170,7 +171,7 @@ impl Clock {
 /// Provides the time to rustls, on both sides of every handshake.
 impl TimeProvider for Clock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds(self.now()))))
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds(self.now()))))
     }
 }
 
@@ -198,10 +199,6 @@ fn read(path: &Path) -> io::Result<SystemTime> {
     // out.
     let intact = first.filter(|at: &u64| *at <= LATEST && (saved == text(*at) || saved == format!("{at}\n")));
     intact.map(since_1970).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
-}
-
-fn seconds(at: SystemTime) -> u64 {
-    at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 #[cfg(test)]
@@ -343,7 +340,7 @@ mod tests {
     #[test]
     fn a_damaged_file_counts_as_none() {
         let data = tempfile::tempdir().unwrap();
-        let intact = text(seconds(in_2100()));
+        let intact = text(unix_seconds(in_2100()));
         let mut damaged: Vec<String> = (0..intact.len()).map(|length| intact[..length].to_owned()).collect();
         damaged.extend(
             ["x\n", "-5\n", "+5\n", "05\n", "253402300800\n", "99999999999999999999\n", "5\n5\n"]
@@ -359,6 +356,6 @@ mod tests {
     #[test]
     fn tls_is_told_the_same_time() {
         let tls_time = Clock::reading(in_2100).current_time().unwrap();
-        assert_eq!(tls_time.as_secs(), seconds(in_2100()));
+        assert_eq!(tls_time.as_secs(), unix_seconds(in_2100()));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{ClusterId, NodeId, Role};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Serialize;
@@ -93,7 +94,7 @@ impl From<ParsedCertificate> for CertificateSummary {
         let is_renewed = holder.as_ref().is_some_and(|holder| holder.role != Role::Admin);
         let due = |jitter| {
             let at = renewal(parsed.not_before, parsed.not_after).due_at(jitter);
-            is_renewed.then(|| at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs()))
+            is_renewed.then(|| unix_seconds(at))
         };
         Self {
             renewal_from: due(0.0),

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use lineside_wire::time::unix_seconds;
 use rustls_pki_types::CertificateDer;
 use x509_parser::{
     extensions::ParsedExtension,
@@ -161,7 +162,7 @@ pub(crate) fn since_1970(seconds: u64) -> SystemTime {
 
 /// Formats a time for messages: `2026-11-24 10:07 UTC`.
 pub(crate) fn readable(at: SystemTime) -> String {
-    let seconds = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let seconds = unix_seconds(at);
     let Some(at) = i64::try_from(seconds).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok())
     else {
         return format!("{seconds} s after 1970");

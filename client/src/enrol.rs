@@ -6,10 +6,7 @@
 
 mod failure;
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{net::SocketAddr, time::Duration};
 
 use lineside_certs::{CertificateRequest, Issued, Token};
 use lineside_mesh::JOIN_TIME_MAX;
@@ -22,6 +19,7 @@ use tracing::{debug, info, warn};
 
 use failure::NextStep;
 pub use failure::{EnrolFailure, TokenFate, Tried, TryError};
+use lineside_wire::time::unix_seconds;
 
 /// Timeout for one round over all addresses. Short, because a user is waiting.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,7 +67,7 @@ pub async fn enrol(token: &Token, role: Role, name: &str) -> Result<Issued, Enro
 
 /// Warns of clock skew, which would later disturb certificate validation. `ca_time` is Unix time in seconds.
 fn warn_of_clock_skew(address: SocketAddr, ca_time: u64) {
-    let local_time = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let local_time = unix_seconds(wall_clock());
     if local_time.abs_diff(ca_time) > CLOCK_SKEW_MAX.as_secs() {
         let ahead_s = i128::from(ca_time) - i128::from(local_time);
         warn!(%address, %ahead_s, "the CA host's clock differs from this machine's: set the one that is wrong");

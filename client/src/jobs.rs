@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use lineside_wire::method;
+use lineside_wire::time::since_epoch;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -78,7 +79,7 @@ impl NewJob {
 
     /// Sets the earliest start time, rounded up to a whole second.
     pub fn not_before(self, at: SystemTime) -> Self {
-        let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = since_epoch(at);
         let seconds = since.as_secs() + u64::from(since.subsec_nanos() > 0);
         Self { scheduled_at: Some(seconds.to_string()), ..self }
     }
@@ -317,7 +318,7 @@ mod tests {
     fn a_job_is_handed_in_with_what_was_said_of_it_and_no_more() {
         let plain = NewJob::new("add").input("a", [1.0]).input("b", [2.0]);
         assert_eq!(json!(plain), json!({"model": "add", "input": {"a": [1.0], "b": [2.0]}}));
-        let at = UNIX_EPOCH + Duration::from_millis(6_001);
+        let at = SystemTime::UNIX_EPOCH + Duration::from_millis(6_001);
         let all = NewJob::request("/v2/models/add/infer", json!({"inputs": []})).not_before(at);
         let all = all.cancel_after(Duration::from_millis(90_250)).priority(1).idempotency_key("part-7");
         let expected = json!({

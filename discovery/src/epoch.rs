@@ -16,6 +16,7 @@ use std::{
 };
 
 use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_wire::time::unix_seconds;
 
 use crate::DiscoveryError;
 
@@ -48,7 +49,7 @@ impl EpochFile {
         };
         let next = last.and_then(|used| Some((used, used.checked_add(1)?)));
         let (used, epoch) = next.unwrap_or_else(|| {
-            let used = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+            let used = unix_seconds(now);
             set_aside_damaged(&path, used + 1);
             (used, used + 1)
         });

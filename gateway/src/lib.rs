@@ -44,7 +44,6 @@ pub use lineside_gateway_core::{
     gateway::{shared::Shared, virtual_ip::VirtualIp},
     routing::report as upstream_report,
     telemetry::{access_log, metrics::RequestCounts, observe},
-    time,
     transport::tls::{WebTls, WebTlsError},
     upstream, worker_pool,
 };

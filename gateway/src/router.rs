@@ -4,7 +4,7 @@ mod record;
 
 use std::{
     sync::{Arc, OnceLock},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use http::{HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
@@ -42,6 +42,7 @@ use lineside_gateway_jobs::run::JobRun;
 use lineside_gateway_rpc::{
     commissioning, dependents, manage, methods, records, services::Shard, socket, stations,
 };
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{FaultCode, wall_clock};
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 use tokio::time::Instant;
@@ -476,7 +477,7 @@ fn serve_exempt(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderV
                 records.register_metrics(&mut others);
             }
             if let Some(time) = shard.cluster.backup_time() {
-                let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+                let now = unix_seconds(wall_clock());
                 let age = ConstGauge::new(now.saturating_sub(time).cast_signed());
                 others.register(
                     "lineside_backup_age_seconds",

@@ -11,10 +11,10 @@ use std::{
         LazyLock,
         atomic::{AtomicI64, Ordering::Relaxed},
     },
-    time::UNIX_EPOCH,
 };
 
 use lineside_disk::FileWorker;
+use lineside_wire::time::since_epoch;
 use lineside_wire::wall_clock;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -159,7 +159,7 @@ struct Reading {
 
 impl Reading {
     fn take() -> Self {
-        let system = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let system = since_epoch(wall_clock());
         let uptime = clock_gettime(UPTIME);
         Self {
             system: i64::try_from(system.as_millis()).unwrap_or(i64::MAX),

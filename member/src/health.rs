@@ -26,10 +26,7 @@ mod upstreams;
 mod versions;
 mod waiting_jobs;
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use lineside_certs::{ApiKeyId, ApiKeyState, Authority, Credentials};
 use lineside_diagnosis::{capacity, expiry, subject};
@@ -52,6 +49,7 @@ use crate::{
     config::{Config, Settings},
     lifecycle::bootstrap::unused_data_dir_flag,
 };
+use lineside_wire::time::unix_seconds;
 use links::SlowLinks;
 use network::{Indirect, Unreachable};
 use rejections::Rejections;
@@ -265,7 +263,7 @@ impl HealthMonitor {
                 expired = self.ca.run(Authority::keys).await.unwrap_or_default();
                 expired.retain(|key| key.state == ApiKeyState::Expired);
             }
-            let now = self.credentials.clock().now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            let now = unix_seconds(self.credentials.clock().now());
             if self.gateway.is_some() || self.ca.is_open() {
                 let listed = trust.keys().iter().map(|key| (key.expires, ApiKeyId(*key.id), &key.name));
                 let keys = listed.chain(expired.iter().map(|key| (key.expires, key.id, &key.name)));

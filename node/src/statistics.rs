@@ -9,11 +9,12 @@
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use lineside_node_repository::VersionId;
 use lineside_node_tasks::Run;
+use lineside_wire::time::since_epoch;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelName, ModelStatistics, ModelVersion,
     Spent, wall_clock,
@@ -250,7 +251,7 @@ impl Counters {
 
 /// Returns the wall-clock time in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
-    let since = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = since_epoch(wall_clock());
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -1,10 +1,6 @@
 //! The loop that feeds the state machine and carries out its outputs.
 
-use std::{
-    future::pending,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -12,6 +8,7 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
+use lineside_wire::time::since_epoch;
 use lineside_wire::{
     PART_BYTES_MAX, RequestClient,
     summary::{PredictionJson, Summary, VerdictWords},
@@ -531,7 +528,7 @@ fn camera_failure(error: &CameraError) -> (ErrorCode, String) {
 
 /// The time so long `ago`, in milliseconds since 1970.
 fn time_ms(ago: Duration) -> u64 {
-    let since_epoch = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = since_epoch(wall_clock());
     u64::try_from(since_epoch.saturating_sub(ago).as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -16,6 +16,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{
     ApiKey, ClusterId, KeyRevision, NodeId, RevokedApiKey, Role, SignedTrust, TrustSignature,
 };
@@ -320,7 +321,7 @@ impl Registry {
 
 /// Converts to whole seconds since 1970.
 pub(super) fn seconds(at: SystemTime) -> u64 {
-    at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since: Duration| since.as_secs())
+    unix_seconds(at)
 }
 
 #[cfg(test)]

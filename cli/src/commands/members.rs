@@ -4,7 +4,7 @@ mod remove;
 
 use std::{
     io::{self, IsTerminal as _},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use anyhow::Context as _;
@@ -13,6 +13,7 @@ use futures_util::StreamExt as _;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_mesh::{LinkReport, LinkStatistics, PathKind};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{Empty, MemberRow, MembersResult, wall_clock};
 use serde::Serialize;
 
@@ -128,7 +129,7 @@ async fn watch_list(client: &Client, output: Format) -> Outcome {
 
 /// Seconds since 1970.
 fn now() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    unix_seconds(wall_clock())
 }
 
 fn table(Listing { list, links }: &Listing, now: u64) -> Table {

@@ -1,15 +1,12 @@
 //! Finds what only one member holds, for `status --redundancy` and for the commands that stop or remove a member.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Write as _,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_diagnosis::redundancy::{Holdings, Loss, LossKind, MachineLosses, losses};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{Empty, MemberRow, ModelState, NodeId, display::printable, wall_clock};
 use tokio::time::timeout;
 
@@ -33,7 +30,7 @@ pub(super) async fn holdings(client: &Client, rows: &[MemberRow]) -> BTreeMap<No
 /// Returns what the cluster would lack without one member.
 pub(super) async fn without(client: &Client, rows: &[MemberRow], row: &MemberRow) -> MachineLosses {
     let holdings = Box::pin(holdings(client, std::slice::from_ref(row))).await;
-    let now = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let now = unix_seconds(wall_clock());
     losses(rows, row, holdings.get(&row.node), now)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use lineside_client::{Client, Standing};
-use lineside_gateway::time::unix_ms;
+use lineside_wire::time::unix_ms;
 use lineside_wire::{
     Empty, MemberRow, display::printable, duration, gateway_method::REQUESTS_LIST, wall_clock,
 };

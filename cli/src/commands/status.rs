@@ -2,12 +2,7 @@
 
 mod station_count;
 
-use std::{
-    collections::BTreeSet,
-    fmt::Write as _,
-    net::SocketAddr,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr, time::Duration};
 
 use clap::Args;
 use lineside_client::{Roster, Standing};
@@ -16,6 +11,7 @@ use lineside_diagnosis::{
     redundancy::{MachineLosses, losses},
     subject,
 };
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{
     ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, display::printable, wall_clock,
 };
@@ -73,7 +69,7 @@ impl StatusArgs {
         }
         self.connect.run(async move |client| {
             let list = members(client).await?;
-            let now = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+            let now = unix_seconds(wall_clock());
             let rows = list.members.as_slice();
             let (stations, holdings) = tokio::join!(
                 Box::pin(stations::for_status(client, rows)),

@@ -21,7 +21,6 @@ mod aliases;
 pub mod backoff;
 mod calls;
 pub mod chunks;
-mod clock;
 mod copies;
 mod decoders;
 mod desired;
@@ -66,6 +65,7 @@ mod tensor;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod text;
+pub mod time;
 pub mod timing;
 mod trigger_kind;
 mod trust;
@@ -80,7 +80,6 @@ pub use calls::{
     LoadReport, MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult, ModelInfo, ModelParams,
     ModelState, ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec,
 };
-pub use clock::wall_clock;
 pub use copies::*;
 #[doc(hidden)]
 pub use decoders::instantiate_decoders;
@@ -121,6 +120,7 @@ pub use text::{
     BEGUN_TOKENS_MAX, Dropped, FinishReason, GenerateParams, GeneratedEnd, GeneratedItem, TEXT_REVISION,
     TextBegun, TextModel, TokenLogprob, ToolCall,
 };
+pub use time::wall_clock;
 pub use trigger_kind::TriggerKind;
 pub use trust::{
     AUTHORITIES_MAX, CSR_BYTES_MAX, Enrolled, JoinParams, REVOKED_MAX, RenewExpiredParams, RenewParams,

@@ -34,7 +34,7 @@
 //! - Local-only callers, hops: `admission/egress.rs`.
 //! - Unsure predictions: `routing/escalation.rs`, `gateway/upstream/src/unsure.rs`, `node/tasks/src/report.rs`.
 //! - Line priority: who grants it, its mark on the wire, and where other work pauses: `inference.rs`,
-//!   `common/wire/src/line.rs`, `node/runtime/src/line.rs`.
+//!   `common/wire/src/call_context.rs`, `node/runtime/src/line.rs`.
 //! - Where every prediction is seen: `inference/observed.rs`, `member/serving/src/stations/observer.rs`.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
@@ -54,7 +54,6 @@ pub mod request_context;
 pub mod request_log;
 pub mod routing;
 pub mod telemetry;
-pub mod time;
 pub mod transport;
 pub mod turns;
 pub mod worker_pool;

@@ -1,7 +1,7 @@
 //! The JSON document of a job: Replicate's prediction format, followed by Lineside's own fields.
 
-use lineside_gateway_core::time;
 use lineside_jobs::{Answer, Job, Status};
+use lineside_wire::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use lineside_gateway_core::{errors::Rejection, time, transport::headers::OptionalHeaders as _};
+use lineside_gateway_core::{errors::Rejection, transport::headers::OptionalHeaders as _};
 use lineside_jobs::UnixMs;
+use lineside_wire::time;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");

@@ -12,9 +12,10 @@ use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Response, StatusCode, header};
-use lineside_gateway_core::{errors::Rejection, gateway::shared::Shared, time};
+use lineside_gateway_core::{errors::Rejection, gateway::shared::Shared};
 use lineside_http::{ClientOptions, Url};
 use lineside_jobs::{Job, Notice, Owner, PendingWebhook, Status, StoreError, UnixMs};
+use lineside_wire::time;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},

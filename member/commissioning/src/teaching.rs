@@ -16,6 +16,7 @@ use lineside_member_serving::{gateway::upload::Upload, stations::Directory};
 use lineside_node::Sha256;
 use lineside_teach::{Backbone, GOOD_MIN, Region, SIZES, Switches, THRESHOLD};
 use lineside_teach_driver::{serving::REPORT_JSON, teaching::Request};
+use lineside_wire::time::since_epoch;
 use lineside_wire::{Fault, FaultCode, ModelName, teaching::REPORT_FILE};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -87,7 +88,7 @@ impl Teaching {
             job.request.clone();
         let options = json!({
             "size": size, "surface": surface, "colour": colour, "presence": presence, "keep_odd": keep_odd,
-            "ended_ms": lineside_wire::wall_clock().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis(),
+            "ended_ms": since_epoch(lineside_wire::wall_clock()).as_millis(),
         });
         self.with(&job.of, move |set| set.keep_work(&model, &options)).await
     }

@@ -2,12 +2,7 @@
 //!
 //! Only the child process accesses the destination, so a hung mount cannot block the member.
 
-use std::{
-    path::Path,
-    process::Stdio,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use lineside_backup::{Attempts, INCOMPLETE, Status};
@@ -15,6 +10,7 @@ use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
 use lineside_member_control::cluster::local_member::LocalMember;
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{Diagnostic, Severity, wall_clock};
 use tokio::{
     process::Command,
@@ -71,7 +67,7 @@ impl BackupSchedule {
                 Ok(read) => (saved, status) = read,
                 Err(error) => tracing::debug!(%error, "the status of backups cannot be read"),
             }
-            let (now, scheduled) = (unix_time(), config.backup.directory.0.as_deref());
+            let (now, scheduled) = (unix_seconds(wall_clock()), config.backup.directory.0.as_deref());
             if let Some(directory) = scheduled {
                 let mut attempts = status.at(directory);
                 failed.take_if(|(at, _)| attempts.succeeded > Some(*at));
@@ -168,10 +164,6 @@ async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String
     let why = if parts.is_empty() { format!("it ended ({})", output.status) } else { parts.join(": ") };
     tracing::error!(why = why.as_str(), "a backup failed");
     Err(if is_incomplete { format!("{INCOMPLETE}: {why}") } else { why })
-}
-
-fn unix_time() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 #[cfg(test)]

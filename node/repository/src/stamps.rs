@@ -11,6 +11,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use lineside_wire::time::since_epoch;
+
 use crate::{digest::Sha256, layout::is_module_directory};
 
 /// The maximum number of files of a version that are stamped, and the depth limit below its directory. Models with
@@ -112,7 +114,7 @@ impl Stamps {
 
     /// Whether any file was modified within `time` before `now`. Timestamps in the future are ignored.
     pub fn were_written_within(&self, time: Duration, now: SystemTime) -> bool {
-        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let now = since_epoch(now).as_nanos();
         let ages = self.0.values().filter_map(|stamp| now.checked_sub(stamp.modified_ns));
         ages.into_iter().any(|age| age < time.as_nanos())
     }

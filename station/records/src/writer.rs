@@ -2,13 +2,10 @@
 
 mod room;
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{io, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use lineside_wire::time::unix_ms;
 use lineside_wire::wall_clock;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
@@ -20,7 +17,7 @@ use crate::{
     health::Severity,
     images::{Unsynced, size_on_disk},
     queue::Entry,
-    retention::{DAY_MS, Reading, StoreClock, millis},
+    retention::{DAY_MS, Reading, StoreClock},
     store::Shared,
 };
 
@@ -328,5 +325,5 @@ fn reason(error: &io::Error) -> NoImage {
 }
 
 fn wall_ms() -> u64 {
-    wall_clock().duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis)
+    unix_ms(wall_clock())
 }

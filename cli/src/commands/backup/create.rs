@@ -4,7 +4,6 @@ use std::{
     num::NonZeroU32,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf, absolute},
-    time::UNIX_EPOCH,
 };
 
 use clap::Args;
@@ -12,6 +11,7 @@ use lineside_backup::{
     Attempts, BackupError, Created, Destination, INCOMPLETE, Order, Retention, Sources, StatusFile, Summary,
 };
 use lineside_certs::{IDENTITY_DIRECTORY, Identity};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::wall_clock;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
@@ -188,5 +188,5 @@ fn shares_disk(order: &Order) -> bool {
 }
 
 pub(super) fn unix_time() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    unix_seconds(wall_clock())
 }

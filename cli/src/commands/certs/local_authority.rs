@@ -6,6 +6,7 @@ use clap::Args;
 use lineside_certs::{
     AUTHORITY_DIRECTORY, Authority, AuthorityError, Clock, IDENTITY_DIRECTORY, Identity, IdentityError,
 };
+use lineside_wire::time::unix_seconds;
 
 use crate::{
     commands::{connect::running_here, passphrase::PassphraseArgs},
@@ -108,7 +109,7 @@ pub(crate) fn now() -> SystemTime {
 
 /// Converts a time to seconds since 1970.
 pub(crate) fn seconds(at: SystemTime) -> u64 {
-    at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    unix_seconds(at)
 }
 
 /// Converts an error in using or changing the CA into a command's failure.

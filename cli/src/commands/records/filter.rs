@@ -1,15 +1,13 @@
 //! The flags that filter records.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::Args;
 use lineside_records::{Filter, Verdict};
-use lineside_wire::{duration, wall_clock};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use lineside_wire::time::since_epoch;
+use lineside_wire::{duration, time, wall_clock};
 
 use crate::exit::{Exit, Failure};
-
-const DAY: Duration = Duration::from_secs(86_400);
 
 /// Filters, all of which must match.
 #[derive(Debug, Args)]
@@ -42,7 +40,7 @@ pub(crate) struct FilterArgs {
 
 impl FilterArgs {
     pub(crate) fn filter(self, model: Option<String>) -> Result<Filter, Failure> {
-        let now = wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = since_epoch(wall_clock());
         let [since_ms, until_ms] = [self.since, self.until].map(|time| time.map(|time| time.ms(now)));
         if since_ms.zip(until_ms).is_some_and(|(since, until)| until <= since) {
             let remedy = "swap them, as in --since 8h --until 1h";
@@ -72,10 +70,7 @@ enum Time {
 
 impl Time {
     fn parse(text: &str) -> Result<Self, String> {
-        let at = |text: &str| {
-            let since_1970 = OffsetDateTime::parse(text, &Rfc3339).ok()? - OffsetDateTime::UNIX_EPOCH;
-            since_1970.try_into().ok().map(Self::At)
-        };
+        let at = |text: &str| time::parse(text).map(Duration::from_millis).map(Self::At);
         let ago = duration::parse(text).map(Self::Ago);
         ago.or_else(|| at(text)).or_else(|| at(&format!("{text}T00:00:00Z"))).ok_or_else(|| {
             "expected a duration (30m, 8h, 7d), a date (2026-12-24), or a time with its offset \

@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path::PathBuf};
 
 use clap::Args;
-use lineside_records::{NoImage, Record, RecordId, export::csv::timestamp};
+use lineside_records::{NoImage, Record, RecordId};
 use lineside_wire::display::printable;
+use lineside_wire::time;
 use serde_json::Value;
 
 use super::{CommonArgs, unwritable};
@@ -77,7 +78,7 @@ pub(super) fn table(records: &[Record]) -> Table {
     for record in records {
         let label = record.labels.first().map(|found| &found.label);
         table.row([
-            timestamp(record.time_ms),
+            time::text(record.time_ms),
             record.station.clone().unwrap_or_default(),
             record.part.clone().unwrap_or_default(),
             record.model.clone(),
@@ -118,7 +119,7 @@ fn details(record: &Record) -> String {
     let image = record.image.as_ref().map(|image| format!("{}, {}", image.media_type, size(image.bytes)));
     let fields = [
         ("id", Some(record.id.to_string())),
-        ("time", Some(timestamp(record.time_ms))),
+        ("time", Some(time::text(record.time_ms))),
         ("member", Some(record.member.clone())),
         ("station", record.station.clone()),
         ("part", record.part.clone()),
@@ -131,7 +132,7 @@ fn details(record: &Record) -> String {
         ("verdict", Some(record.verdict.to_string())),
         (
             "corrected",
-            corrected.map(|(to, made)| format!("{to} by {} at {}", made.by, timestamp(made.time_ms))),
+            corrected.map(|(to, made)| format!("{to} by {} at {}", made.by, time::text(made.time_ms))),
         ),
         ("error", record.error.as_ref().map(|error| format!("{}: {}", error.code, error.message))),
         ("duration", Some(format!("{:.1} ms", record.durations.total_ms))),

@@ -1,6 +1,6 @@
 //! Reads the cluster's records through one gateway, page by page.
 
-use std::{collections::BTreeSet, time::SystemTime};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -8,6 +8,7 @@ use lineside_client::{Client, Standing};
 use lineside_gateway::records::RecordsClient;
 use lineside_mesh::Destination;
 use lineside_records::{Correction, Filter, PAGE_RECORDS_MAX, Record, RecordId, Search, Verdict};
+use lineside_wire::time::since_epoch;
 use lineside_wire::{
     Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, display::printable, method, wall_clock,
 };
@@ -93,7 +94,7 @@ impl<'a> Source<'a> {
         label: Option<String>,
     ) -> Result<Record, Failure> {
         let by = crate::commands::connect::local_user();
-        let now = wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = since_epoch(wall_clock());
         let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let correction = verdict.map(|verdict| Correction { by, time_ms, verdict, label });
         self.records

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use lineside_client::Client;
-use lineside_records::export::csv::timestamp;
 use lineside_station::{ErrorCode, Outcome as Verdict};
-use lineside_wire::{MemberRow, wall_clock};
+use lineside_wire::time::unix_ms;
+use lineside_wire::{MemberRow, time, wall_clock};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -39,8 +39,7 @@ pub(super) async fn run(client: &Client, gateway: &MemberRow, name: &str, format
         let current: Vec<_> = station["problems"].as_array().into_iter().flatten().map(cell).collect();
         current.iter().filter(|problem| !problems.contains(*problem)).for_each(output::note);
         problems = current;
-        let now_ms =
-            wall_clock().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let now_ms = unix_ms(wall_clock());
         for change in new_changes(&station["signals"], &mut last, now_ms) {
             output::data(if format == Format::Json { format!("{change}\n") } else { line(&change) })?;
         }
@@ -77,7 +76,7 @@ fn line(change: &Value) -> String {
         meaning.map_or(format!("{name}={text}"), |meaning| format!("{name}={text} ({meaning})"))
     };
     let signals: Vec<_> = change["values"].as_object().into_iter().flatten().map(signal).collect();
-    format!("{}  {}\n", timestamp(change["time_ms"].as_u64().unwrap_or_default()), signals.join("  "))
+    format!("{}  {}\n", time::text(change["time_ms"].as_u64().unwrap_or_default()), signals.join("  "))
 }
 
 #[cfg(test)]

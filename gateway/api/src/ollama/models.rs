@@ -10,10 +10,9 @@ use lineside_gateway_core::{
     gateway::loaded,
     inference::split_tag,
     request_context::RequestContext,
-    time,
     transport::response::HttpResponse,
 };
-use lineside_wire::{ModelInfo, ModelState, Task};
+use lineside_wire::{ModelInfo, ModelState, Task, time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -198,7 +198,7 @@ impl<'a> Part<'a> {
         let response = (form == Form::Prompt).then_some(text);
         Self {
             model,
-            created_at: lineside_gateway_core::time::text(at),
+            created_at: lineside_wire::time::text(at),
             message,
             response,
             thinking: thinking.filter(|_| form == Form::Prompt),

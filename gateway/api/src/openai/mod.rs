@@ -6,13 +6,14 @@ mod errors;
 mod input;
 mod responses;
 
-use std::{collections::BTreeSet, sync::OnceLock, time::UNIX_EPOCH};
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use http::StatusCode;
 use lineside_gateway_core::{
     admission::auth::Permission, cluster::models, errors::Rejection, inference::split_tag,
     request_context::RequestContext, transport::response::HttpResponse,
 };
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{ModelInfo, wall_clock};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -90,7 +91,7 @@ pub(crate) fn context_length(model: &ModelInfo) -> Option<u32> {
 /// model's real creation time is unknown.
 pub fn since() -> u64 {
     static SINCE: OnceLock<u64> = OnceLock::new();
-    *SINCE.get_or_init(|| wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
+    *SINCE.get_or_init(|| unix_seconds(wall_clock()))
 }
 
 /// `GET /v1/models`: lists the models that the caller may see, each once.

@@ -17,10 +17,7 @@ mod request;
 mod tests;
 mod tools;
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use http::StatusCode;
@@ -40,6 +37,7 @@ use tokio::time::Instant;
 use super::errors::with_prompt_field;
 use encoder::Encoder;
 use history::CONVERSATION_BYTES_MAX;
+use lineside_wire::time::unix_seconds;
 use output::Response;
 
 pub use fields::RESPONSES_FIELDS;
@@ -178,5 +176,5 @@ async fn next_events(state: Option<ResponseStream>) -> Option<(Vec<u8>, Option<R
 
 /// Seconds since 1970.
 fn now() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    unix_seconds(wall_clock())
 }

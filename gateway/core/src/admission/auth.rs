@@ -40,6 +40,7 @@ use crate::{
 use credential::Credential;
 pub use delegation::{Delegation, KeyRequest};
 use keyless::Sender;
+use lineside_wire::time::unix_seconds;
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
 pub use login_call::{LoginParams, LoginResult};
@@ -460,7 +461,7 @@ fn denied<T>(text: String) -> Result<T, Fault> {
 
 /// Whole seconds since 1970.
 fn seconds(at: SystemTime) -> u64 {
-    at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    unix_seconds(at)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use arc_swap::Guard;
 use http::HeaderMap;
 use lineside_certs::{AuditEvent, AuditLog, Clock};
 use lineside_wire::ModelName;
+use lineside_wire::time::unix_ms;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -35,7 +36,6 @@ use crate::{
         recent::Recent,
         trace::Tracer,
     },
-    time::unix_ms,
     transport::{
         body::MemoryBudget,
         shared_memory::{Access, Regions},

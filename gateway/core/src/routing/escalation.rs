@@ -10,13 +10,14 @@ use lineside_gateway_upstream::{
     unsure,
 };
 use lineside_jobs::{NewJob, Owner, Request};
+use lineside_wire::time::unix_ms;
 use lineside_wire::{Fault, FaultCode, InferParams, ModelInfo, Parameter, PayloadBuilder, Task};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Attempt, Route, Target, image_check};
 use crate::{
-    admission::egress::Egress, errors::invalid, flight::source::Source, time::unix_ms,
-    transport::body::Reservation, worker_pool,
+    admission::egress::Egress, errors::invalid, flight::source::Source, transport::body::Reservation,
+    worker_pool,
 };
 
 /// Marks a job as an escalation: `REASON TARGET DECISION`. Jobs never keep a client's header of this name.

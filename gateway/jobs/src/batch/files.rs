@@ -7,10 +7,10 @@ use futures_util::future::try_join_all;
 use http::{StatusCode, header};
 use lineside_gateway_api::predict::form;
 use lineside_gateway_core::{
-    errors::Rejection, request_context::RequestContext, time, transport::response::HttpResponse,
+    errors::Rejection, request_context::RequestContext, transport::response::HttpResponse,
 };
 use lineside_jobs::{Document, JobId, Kind, NewDocument, Page, Position, UnixMs};
-use lineside_wire::FaultCode;
+use lineside_wire::{FaultCode, time};
 use serde::{Deserialize, Serialize};
 use serde_json::{
     Value, json,

@@ -13,11 +13,10 @@ use lineside_gateway_core::{
     endpoints::{Endpoint, Route},
     errors::{Rejection, invalid},
     gateway::Gateway,
-    time,
     transport::response::HttpResponse,
 };
 use lineside_jobs::{JobId, Owner, Position, UnixMs};
-use lineside_wire::{Fault, JobsAnswer, JobsRequest, MemberRow, NodeId, Standing};
+use lineside_wire::{Fault, JobsAnswer, JobsRequest, MemberRow, NodeId, Standing, time};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant;

@@ -112,7 +112,7 @@ pub(super) struct Ledger {
 
 impl Now {
     pub(super) fn new(wall: SystemTime, instant: Instant) -> Self {
-        let since = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since = lineside_wire::time::since_epoch(wall);
         let into_day = Duration::new(since.as_secs() % DAY.as_secs(), since.subsec_nanos());
         Self { day: Day(since.as_secs() / DAY.as_secs()), until_midnight: DAY - into_day, instant }
     }

@@ -5,10 +5,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use lineside_discovery::MEMBERS_MAX;
+use lineside_wire::time::since_epoch;
 use lineside_wire::{NodeId, wall_clock};
 use parking_lot::Mutex;
 
@@ -130,7 +131,7 @@ fn is_within(ahead_ms: i64, most: Duration) -> bool {
 
 /// Returns the local Unix time in milliseconds. Never 0, which means unknown.
 pub fn clock_ms() -> u64 {
-    let since = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = since_epoch(wall_clock());
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 

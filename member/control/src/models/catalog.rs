@@ -5,7 +5,6 @@ use std::{
     io,
     path::PathBuf,
     sync::Arc,
-    time::UNIX_EPOCH,
 };
 
 use lineside_balancer::Roster;
@@ -18,6 +17,7 @@ use lineside_member_config::Config;
 use lineside_node::{
     ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles, VersionId,
 };
+use lineside_wire::time::since_epoch;
 use lineside_wire::{
     COPIES_MAX, ContentHash, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId,
     Severity, SharedModels, SharedPipeline, Standing, problem, versions::RolloutOutcome, wall_clock,
@@ -584,6 +584,6 @@ fn listed(row: &MemberRow) -> Option<ListedMember<'_>> {
 }
 
 pub(super) fn now_ms() -> u64 {
-    let since = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = since_epoch(wall_clock());
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

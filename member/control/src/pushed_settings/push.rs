@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
-use lineside_gateway::time;
 use lineside_member_config::{history::stamped, next_counter};
+use lineside_wire::time;
 use lineside_wire::{
     FaultCode, MemberRow, NodeId, RevisionId, SettingsParams, SettingsResult, SettingsRevision, SettingsStep,
     method, wall_clock,

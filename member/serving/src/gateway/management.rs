@@ -1,7 +1,7 @@
 //! Implements the gateway's management API: API keys at this member's CA, and model versions at a member that
 //! distributes models.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey, roles};
@@ -12,6 +12,7 @@ use lineside_member_control::{
     cluster::fan_out::{self, AskError},
     models::{await_withdrawal, check_rollback, push_targets},
 };
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{
     DesiredParams, DesiredResult, Empty, Fault, FaultCode, KeyLimit, ModelName, RollbackParams,
     RollbackResult, Standing, StatisticsParams, StatisticsResult, method,
@@ -43,7 +44,7 @@ impl Management for ClusterBackend {
         Box::pin(async move {
             let created = self.authority()?.run(move |authority, now| {
                 // Compute the lifetime only now, so that time in the queue cannot let the key outlive its creator's.
-                let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+                let now_s = unix_seconds(now);
                 order.lifetime = Some(Duration::from_secs(end.saturating_sub(now_s)));
                 authority.create_key(&by, &order, now)
             });

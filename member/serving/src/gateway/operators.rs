@@ -5,7 +5,7 @@
 //! command. Otherwise it rejects the request and names the gateway to use: a machine with a stolen certificate must not
 //! be able to drain the whole cluster.
 
-use std::{net::SocketAddr, time::SystemTime};
+use std::net::SocketAddr;
 
 use lineside_certs::{TOKEN_LIFETIME, Token, TokenOrder};
 use lineside_client::{AskError, Client};
@@ -13,6 +13,7 @@ use lineside_gateway::{Invitation, Order};
 use lineside_member_control::{
     authority::ca_worker::CaHandle, cluster::local_member::LocalMember, cordon::OperatorRpc,
 };
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, Role};
 use tokio::time::{Instant, timeout_at};
 
@@ -91,7 +92,7 @@ impl Operators {
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         let (token, expires) = ca.invite(TokenOrder { role, name, lifetime: TOKEN_LIFETIME }).await?;
-        let expires = expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        let expires = unix_seconds(expires);
         let id = token.id().to_string();
         let token = token.at(vec![address.to_string()]);
         Ok(Invitation { line: join_line(role, &token), id, expires })

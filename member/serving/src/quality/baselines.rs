@@ -3,13 +3,14 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use lineside_disk::FileWorker;
 use lineside_member_config::Config;
 use lineside_member_control::data_dir::state_directory;
 use lineside_records::quality::{Baseline, Quality, Warning};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::wall_clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -35,7 +36,11 @@ pub(super) fn restore(quality: &Quality, config: &Config) {
     let path = path(config);
     match read(&path) {
         Ok(Some(BaselineFile { at, baselines })) => {
-            quality.restore(baselines, Duration::from_secs(now().saturating_sub(at)), Instant::now());
+            quality.restore(
+                baselines,
+                Duration::from_secs(unix_seconds(wall_clock()).saturating_sub(at)),
+                Instant::now(),
+            );
         }
         Ok(None) => {}
         Err(error) => tracing::warn!(path = %path.display(), %error, "cannot read the saved NOK baselines"),
@@ -64,8 +69,10 @@ impl BaselineWriter {
             return;
         }
         (self.written_at, self.warnings) = (Instant::now(), warnings.len());
-        let (path, saved) =
-            (self.path.clone(), BaselineFile { at: now(), baselines: quality.baselines(self.written_at) });
+        let (path, saved) = (
+            self.path.clone(),
+            BaselineFile { at: unix_seconds(wall_clock()), baselines: quality.baselines(self.written_at) },
+        );
         let write = move || write(&path, &saved).map_err(|error| error.to_string());
         if let Err(error) = self.files.run(write).await {
             tracing::warn!(path = %self.path.display(), %error, "cannot save the NOK baselines");
@@ -83,8 +90,4 @@ fn write(path: &Path, saved: &BaselineFile) -> io::Result<()> {
 
 fn path(config: &Config) -> PathBuf {
     state_directory(config).join(FILE)
-}
-
-fn now() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -5,7 +5,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use futures_util::future::join_all;
@@ -19,6 +19,7 @@ use lineside_member_control::{
     data_dir::state_directory,
 };
 use lineside_mesh::{Destination, Incoming, Mesh, Outbound, Served};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part, wall_clock};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
@@ -290,5 +291,5 @@ fn read(path: &Path) -> io::Result<Ledger> {
 }
 
 fn today() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY_S
+    unix_seconds(wall_clock()) / DAY_S
 }

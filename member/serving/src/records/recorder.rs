@@ -6,7 +6,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -19,6 +19,7 @@ use lineside_member_config::Config;
 use lineside_member_control::{cluster::local_member::LocalMember, data_dir::state_directory};
 use lineside_records::{Member, NewRecord, Settings, Store};
 use lineside_station::{Inspection, StationConfig};
+use lineside_wire::time::since_epoch;
 use lineside_wire::{Diagnostic, NodeId, Severity, wall_clock};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -254,7 +255,7 @@ impl Recorder {
 impl PredictionObserver for Recorder {
     fn observe(&self, prediction: &Observation<'_>) {
         if self.settings.load().includes(prediction.model.as_str()) {
-            let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let now = since_epoch(wall_clock());
             self.submit(entries::of_prediction(
                 prediction,
                 u64::try_from(now.as_millis()).unwrap_or(u64::MAX),

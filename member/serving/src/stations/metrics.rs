@@ -10,9 +10,9 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use lineside_gateway::time::unix_ms;
 use lineside_records::quality::StationQuality;
 use lineside_station::{ErrorCode, Inspection, Observer, StationConfig, Status};
+use lineside_wire::time::unix_ms;
 use lineside_wire::wall_clock;
 use prometheus_client::{
     collector::Collector,

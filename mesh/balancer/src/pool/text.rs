@@ -7,10 +7,7 @@
 //! The retry policy is that of any call ([`History`]), with two differences. A generation is never hedged, because a
 //! hedge would occupy a second node for a long time. Its latency is measured per token, because lengths vary.
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{
     StreamExt as _,
@@ -19,7 +16,7 @@ use futures_util::{
 use lineside_mesh::{CallFailure, Item, Mesh, Outbound};
 use lineside_wire::{
     BEGUN_TOKENS_MAX, CallContext, Executed, Fault, FaultCode, GeneratedItem, InferParams, NodeId,
-    PayloadBuilder, TextBegun, decode_part, method, wall_clock,
+    PayloadBuilder, TextBegun, decode_part, method,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
@@ -60,7 +57,9 @@ impl Pool<Mesh> {
         self.budget.deposit(Instant::now().into_std());
         // A node that resumes must sample the same tokens, and put the same date in the prompt.
         call.params.seed.get_or_insert_with(rand::random);
-        call.params.asked_at.get_or_insert_with(unix_seconds);
+        call.params
+            .asked_at
+            .get_or_insert_with(|| lineside_wire::time::unix_seconds(lineside_wire::wall_clock()));
         let mut history = History::new(&call.context, self.tries.attempts_max);
         let (first, mut current) = self.open_stream(&call, None, &mut history).await?;
         let (node, attempts, failures) =
@@ -452,8 +451,4 @@ fn decode_item(
 /// Returns parameters that only name the model, for the errors of [`History`].
 fn error_params(call: &TextCall) -> InferParams {
     InferParams { version: call.params.version, ..InferParams::new(call.params.model.clone()) }
-}
-
-fn unix_seconds() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -5,7 +5,7 @@
 
 use crate::Record;
 use lineside_wire::display::one_line;
-use time::UtcDateTime;
+use lineside_wire::time;
 
 /// The media type of the file.
 pub const CONTENT_TYPE: &str = "text/csv; charset=utf-8";
@@ -105,7 +105,7 @@ pub fn row_with(record: &Record, more: &[&str], separator: Separator) -> String 
     });
     let error = record.error.as_ref().map(|error| format!("{}: {}", error.code, error.message));
     let cells: [String; COLUMNS.len()] = [
-        timestamp(record.time_ms),
+        time::text(record.time_ms),
         optional(record.station.as_deref()),
         optional(record.part.as_deref()),
         correction.map_or(record.verdict, |correction| correction.verdict).to_string(),
@@ -116,7 +116,7 @@ pub fn row_with(record: &Record, more: &[&str], separator: Separator) -> String 
         record.verdict.to_string(),
         optional(recorded_label),
         optional(correction.map(|correction| correction.by.as_str())),
-        correction.map(|correction| timestamp(correction.time_ms)).unwrap_or_default(),
+        correction.map(|correction| time::text(correction.time_ms)).unwrap_or_default(),
         optional(error.as_deref()),
         separator.number(format!("{:.1}", record.durations.total_ms)),
         if record.image.is_some() { "yes" } else { "no" }.to_owned(),
@@ -125,15 +125,6 @@ pub fn row_with(record: &Record, more: &[&str], separator: Separator) -> String 
         quoted(record.id.to_string()),
     ];
     separator.line(cells.into_iter().chain(more.iter().copied().map(text)))
-}
-
-/// Formats milliseconds since 1970 as `2026-12-24T06:00:00.250Z`.
-#[must_use]
-pub fn timestamp(time_ms: u64) -> String {
-    let at = UtcDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000);
-    let at = at.unwrap_or(UtcDateTime::MAX);
-    let (hour, minute, second, ms) = at.as_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
 }
 
 /// A cell that a spreadsheet shows as it is written.

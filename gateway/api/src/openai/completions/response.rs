@@ -1,11 +1,9 @@
 //! Encodes completions and their stream chunks in OpenAI's format. Pure.
 
-use std::{
-    collections::BTreeMap,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, time::SystemTime};
 
 use lineside_gateway_core::{inference::FinishedGeneration, transport::headers::new_request_id};
+use lineside_wire::time::since_epoch;
 use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -285,7 +283,7 @@ impl Head {
     pub(super) fn new(form: Form, model: &str, now: SystemTime) -> Self {
         let prefix = if form == Form::Text { "cmpl" } else { "chatcmpl" };
         let id = new_request_id();
-        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = since_epoch(now);
         Self {
             form,
             id: format!("{prefix}-{}", id.to_str().unwrap_or_default()),
@@ -437,7 +435,7 @@ mod tests {
             end: Some(end()),
             ..FinishedGeneration::default()
         };
-        let chat = read(&Head::new(Form::Chat, "talk", UNIX_EPOCH).whole(&[text]));
+        let chat = read(&Head::new(Form::Chat, "talk", SystemTime::UNIX_EPOCH).whole(&[text]));
         let choice = &chat["choices"][0];
         assert_eq!(choice["message"], json!({"role": "assistant", "content": "a b", "refusal": null}));
         assert_eq!(
@@ -469,14 +467,14 @@ mod tests {
     #[test]
     fn tool_calls_are_separate_from_content_and_indexed_in_a_stream() {
         let text = FinishedGeneration { tool_calls: vec![call("look")], ..FinishedGeneration::default() };
-        let message =
-            &read(&Head::new(Form::Chat, "talk", UNIX_EPOCH).whole(&[text]))["choices"][0]["message"];
+        let message = &read(&Head::new(Form::Chat, "talk", SystemTime::UNIX_EPOCH).whole(&[text]))["choices"]
+            [0]["message"];
         let function = json!({"name": "look", "arguments": "{\"a\": 1}"});
         let expected = json!({"role": "assistant", "content": null, "refusal": null,
             "tool_calls": [{"id": "abc234567", "type": "function", "function": function}]});
         assert_eq!(*message, expected);
 
-        let mut head = Head::new(Form::Chat, "talk", UNIX_EPOCH);
+        let mut head = Head::new(Form::Chat, "talk", SystemTime::UNIX_EPOCH);
         let item = |calls: &[&str]| GeneratedItem {
             tool_calls: calls.iter().copied().map(call).collect(),
             ..GeneratedItem::default()
@@ -494,7 +492,7 @@ mod tests {
 
     #[test]
     fn stream_starts_with_the_role_and_ends_with_the_finish_reason() {
-        let mut head = Head::new(Form::Chat, "talk", UNIX_EPOCH);
+        let mut head = Head::new(Form::Chat, "talk", SystemTime::UNIX_EPOCH);
         let first = read(&head.chunk(0, &token("a")));
         assert_eq!(first["choices"][0]["delta"], json!({"role": "assistant", "content": "a"}));
         assert_eq!(first["object"], "chat.completion.chunk");
@@ -504,7 +502,7 @@ mod tests {
         assert_eq!(last["choices"][0]["delta"], json!({}));
         assert_eq!(last["choices"][0]["finish_reason"], "length");
         assert_eq!(read(&head.usage_chunk())["usage"]["completion_tokens"], 2);
-        let mut head = Head::new(Form::Text, "talk", UNIX_EPOCH);
+        let mut head = Head::new(Form::Text, "talk", SystemTime::UNIX_EPOCH);
         assert_eq!(read(&head.chunk(1, &token("a")))["choices"][0]["text"], "a");
     }
 }

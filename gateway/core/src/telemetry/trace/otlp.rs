@@ -16,6 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use lineside_disk::FileWorker;
 use lineside_http::{ClientOptions, HttpClient, Url};
 use lineside_wire::NodeId;
+use lineside_wire::time::since_epoch;
 use prost::Message;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -281,6 +282,6 @@ fn text(key: &str, value: String) -> KeyValue {
 }
 
 fn nanoseconds(at: SystemTime) -> u64 {
-    let since = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = since_epoch(at);
     u64::try_from(since.as_nanos()).unwrap_or_default()
 }

@@ -8,10 +8,10 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use lineside_gateway::time::unix_ms;
 use lineside_member_config::Config;
 use lineside_member_control::cluster::address::{has_carrier, lacks_carrier};
 use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, TriggerConfig};
+use lineside_wire::time::unix_ms;
 use lineside_wire::{ModelName, ModelVersion, wall_clock};
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, MissedTickBehavior, interval};

@@ -9,8 +9,8 @@ use std::{
 };
 
 use lineside_disk as disk;
-use lineside_gateway::time::unix_ms;
 use lineside_member_control::data_dir::state_directory;
+use lineside_wire::time::unix_ms;
 use lineside_wire::wall_clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;

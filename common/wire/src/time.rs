@@ -1,6 +1,6 @@
-//! Timestamps for clients and stores.
+//! The system time, and timestamps for clients and stores.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use time::{OffsetDateTime, UtcDateTime, format_description::well_known::Rfc3339};
 
@@ -17,10 +17,30 @@ pub fn parse(text: &str) -> Option<u64> {
     u64::try_from(at.unix_timestamp_nanos().div_euclid(1_000_000)).ok()
 }
 
-/// Milliseconds since 1970.
+/// Returns the system time, for I/O drivers. Decision logic takes the time as an argument, so that tests can control
+/// it.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "all others call this function")]
+pub fn wall_clock() -> SystemTime {
+    SystemTime::now()
+}
+
+/// Returns the time since 1970, or zero for an earlier one.
+#[must_use]
+pub fn since_epoch(at: SystemTime) -> Duration {
+    at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Returns the seconds since 1970.
+#[must_use]
+pub fn unix_seconds(at: SystemTime) -> u64 {
+    since_epoch(at).as_secs()
+}
+
+/// Returns the milliseconds since 1970.
+#[must_use]
 pub fn unix_ms(at: SystemTime) -> u64 {
-    let since = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(since_epoch(at).as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
