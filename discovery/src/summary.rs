@@ -5,9 +5,11 @@
 //! Peers relay summaries. One received directly from its owner overrides any relayed one, and an owner skips past a
 //! higher sequence number that is attributed to it. A forged summary therefore lasts only until the owner's next one.
 
+use std::hash::Hasher as _;
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use bytes::{Buf, BufMut};
+use fnv::FnvHasher;
 use lineside_wire::{EngineInfo, LoadReport, MemberState, ModelInfo, NodeId, TrustStamp};
 
 use crate::{MEMBERS_MAX, identity::Identity};
@@ -246,12 +248,12 @@ impl foca::BroadcastHandler<Identity> for SummaryHandler {
 pub(crate) fn digests(state: &MemberState) -> [u64; 3] {
     // Extensions have a separate digest. A release that cannot decode them would never match a digest that covers them,
     // and would refetch the state endlessly.
-    let mut digest = Fnv::new();
+    let mut digest = Fnv::default();
     digest.bytes(&state.extensions().unwrap_or_default());
     for model in &state.models {
         digest.tasks(model);
     }
-    let extensions = if digest.0 == Fnv::new().0 { 0 } else { digest.0 };
+    let extensions = if digest.0.finish() == Fnv::default().0.finish() { 0 } else { digest.0.finish() };
     [state_digest(state), shared_digest(state), extensions]
 }
 
@@ -260,7 +262,7 @@ pub(crate) fn digests(state: &MemberState) -> [u64; 3] {
 /// FNV-1a is stable across machines and builds. It only has to detect changes, not resist attacks, because each member
 /// publishes its own digest.
 pub(crate) fn state_digest(state: &MemberState) -> u64 {
-    let mut digest = Fnv::new();
+    let mut digest = Fnv::default();
     digest.models(&state.models);
     digest.text(&state.name);
     digest.text(&state.software);
@@ -273,13 +275,13 @@ pub(crate) fn state_digest(state: &MemberState) -> u64 {
         digest.text(about);
         digest.text(problem);
     }
-    digest.0
+    digest.0.finish()
 }
 
 /// Hashes a member's shared models. All members must compute each digest alike, or they refetch the state endlessly.
 fn shared_digest(state: &MemberState) -> u64 {
     let Some(shared) = &state.shared else { return 0 };
-    let mut digest = Fnv::new();
+    let mut digest = Fnv::default();
     for copy in &shared.copies {
         digest.text(copy.name.as_str());
         digest.bytes(&copy.version.0.to_be_bytes());
@@ -303,17 +305,14 @@ fn shared_digest(state: &MemberState) -> u64 {
         digest.text(value);
     }
     digest.bytes(&shared.memory_bytes.to_be_bytes());
-    digest.0
+    digest.0.finish()
 }
 
 /// A 64-bit FNV-1a hasher.
-struct Fnv(u64);
+#[derive(Default)]
+struct Fnv(FnvHasher);
 
 impl Fnv {
-    fn new() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-
     fn models(&mut self, models: &[ModelInfo]) {
         for model in models {
             self.text(model.name.as_str());
@@ -386,9 +385,7 @@ impl Fnv {
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
+        self.0.write(bytes);
     }
 
     /// Hashes a string with a length prefix, so that the boundary between adjacent strings is unambiguous.

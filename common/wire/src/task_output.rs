@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fnv1a;
 use crate::image_check::ImageLimits;
 
 /// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); more may be added.
@@ -96,8 +97,7 @@ impl TaskOutput {
 pub fn fingerprint<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
     // UTF-8 never has 0xff, so different lists give different bytes.
     let bytes = texts.into_iter().flat_map(|text| text.bytes().chain([0xff]));
-    let add = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    format!("{:016x}", bytes.fold(0xcbf2_9ce4_8422_2325, add))
+    format!("{:016x}", fnv1a(&bytes.collect::<Vec<_>>()))
 }
 
 #[cfg(test)]

@@ -264,9 +264,7 @@ mod tests {
 
     #[test]
     fn the_committed_code_is_that_of_the_committed_text() {
-        let fingerprint = SOURCE.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        });
+        let fingerprint = lineside_wire::fnv1a(SOURCE);
         assert_eq!(fingerprint, generated::SOURCE_FINGERPRINT, "run `just grpc-code`");
     }
 

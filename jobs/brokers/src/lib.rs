@@ -44,7 +44,6 @@ mod backoff;
 mod config;
 mod field;
 mod folder;
-mod hash;
 mod health;
 mod host;
 #[cfg(feature = "kafka")]

@@ -27,13 +27,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use lineside_wire::fnv1a;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
     BrokerConfig, Member,
-    hash::hash,
     server::{Server, Stream, password},
     session::{CONNECT_TIMEOUT, LinkError},
     stall::StallTimeout,
@@ -129,7 +129,7 @@ impl Address {
 /// Returns the client id. It is stable across restarts, because the broker keeps the session's messages under it. It
 /// changes with the topic, because a session keeps its old subscriptions.
 fn client_id(config: &BrokerConfig, member: &Member, topics: &Topics) -> String {
-    format!("lineside-{}-{}-{:016x}", member.id, config.name, hash(topics.filter.as_bytes()))
+    format!("lineside-{}-{}-{:016x}", member.id, config.name, fnv1a(topics.filter.as_bytes()))
 }
 
 /// The connector, and the user name and password if any. Both protocol versions use it.

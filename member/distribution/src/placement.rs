@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels, versions::has_labels};
+use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels, fnv1a, versions::has_labels};
 
 use crate::{
     fetch::mix_bits,
@@ -150,10 +150,7 @@ fn has_memory(shared: &SharedModels, name: &ModelName, needed: u64) -> bool {
 /// that a new version is placed with the previous one. Members of different releases must agree, so this function must
 /// not change.
 fn rendezvous_score(name: &ModelName, node: NodeId) -> u64 {
-    const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-    const PRIME: u64 = 0x0000_0100_0000_01b3;
-    let hash = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(PRIME);
-    let name = name.as_str().as_bytes().iter().fold(BASIS, hash);
+    let name = fnv1a(name.as_str().as_bytes());
     let halves = node.as_bytes().as_chunks::<8>().0;
     halves.iter().fold(name, |hash, half| mix_bits(hash ^ u64::from_le_bytes(*half)))
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, io, path::Path};
 
 use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_wire::fnv1a;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Day, Record};
@@ -63,6 +64,5 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Contents> {
 
 /// The checksum is FNV-1a. Without it, a flipped bit in a number would go unnoticed.
 fn first_line(json: &str) -> String {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    format!("{HEADER} {:016x}", json.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+    format!("{HEADER} {:016x}", fnv1a(json.as_bytes()))
 }

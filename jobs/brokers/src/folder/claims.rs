@@ -17,13 +17,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use lineside_wire::fnv1a;
 use parking_lot::Mutex;
 
 use super::{
     files::{create_folders, remove, set_mode},
     source::Source,
 };
-use crate::hash::hash;
 
 /// The subfolder that holds the claims.
 const CLAIMS_FOLDER: &str = ".processing";
@@ -191,14 +191,14 @@ impl Claims {
     /// Returns the path of a member's heartbeat file. The name is hashed, because it comes from files that others
     /// write.
     fn heartbeat_path(&self, member: &str) -> PathBuf {
-        self.claims_dir.join(format!("{HEARTBEAT_PREFIX}.{:016x}", hash(member.as_bytes())))
+        self.claims_dir.join(format!("{HEARTBEAT_PREFIX}.{:016x}", fnv1a(member.as_bytes())))
     }
 }
 
 /// Returns the name under which a file is claimed, which must be the same in all versions. It excludes the content's
 /// hash, because a file is claimed before it is read.
 fn claim_key(source: &Source) -> String {
-    format!("{:016x}", hash(Source { sha256: None, ..source.clone() }.to_text().as_bytes()))
+    format!("{:016x}", fnv1a(Source { sha256: None, ..source.clone() }.to_text().as_bytes()))
 }
 
 #[cfg(test)]

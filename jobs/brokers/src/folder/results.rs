@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use lineside_wire::fnv1a;
 use serde_json::json;
 
 use super::{
@@ -17,7 +18,7 @@ use super::{
     files::{self, DONE, FAILED, Snapshot},
     source::{Freshness, SHA256_DIGITS, Source, Stamp, is_sha256, result_name, with_suffix},
 };
-use crate::{Finished, field, hash::hash, session::Response};
+use crate::{Finished, field, session::Response};
 
 /// The prefix of every error document.
 const ERROR_PREFIX: &[u8; 9] = b"{\"error\":";
@@ -69,7 +70,7 @@ struct StoredResult {
 
 impl Results {
     pub(super) fn new(directory: &Path, finished: Finished, bytes_max: usize, member: &str) -> Self {
-        let temporary = format!(".{:016x}.tmp", hash(member.as_bytes()));
+        let temporary = format!(".{:016x}.tmp", fnv1a(member.as_bytes()));
         Self { directory: directory.to_owned(), finished, bytes_max, temporary }
     }
 

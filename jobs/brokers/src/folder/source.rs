@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use crate::hash::hash;
+use lineside_wire::fnv1a;
 
 /// The suffix of a result's name.
 const RESULT_SUFFIX: &str = ".result.json";
@@ -144,7 +144,7 @@ pub(super) fn with_suffix(name: &OsStr, suffix: &str) -> OsString {
         return OsString::from_vec([folder, name, suffix.as_bytes()].concat());
     }
     // The hash keeps names with the same prefix distinct.
-    let tail = format!("~{:016x}{suffix}", hash(name));
+    let tail = format!("~{:016x}{suffix}", fnv1a(name));
     let mut kept = NAME_MAX.saturating_sub(tail.len());
     // Never cut inside a UTF-8 character: some file systems reject such a name.
     while kept > 0 && name[kept] & 0xc0 == 0x80 {

@@ -28,6 +28,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use lineside_jobs::{Notice, Page, Status};
+use lineside_wire::fnv1a;
 use parking_lot::Mutex;
 use rumqttc_v4::{
     AckMode, AsyncClient, Event, EventLoop, LastWill, Packet, Publish, PublishOptions, QoS, SubscribeFilter,
@@ -50,7 +51,6 @@ use super::{Address, ConnectSignal, PACKET_BYTES_MAX, SCHEMES, Topics, endpoint,
 use crate::{
     BrokerConfig, Member,
     backoff::Backoff,
-    hash::hash,
     health::{Health, Incident, SPARKPLUG_PROBLEM},
     request::QOS0_BYTES_MAX,
     server::Server,
@@ -267,7 +267,7 @@ impl<'a> EdgeNodeSession<'a> {
         let (connector, login) = endpoint(config)?;
         let connector = connector.with_reached_flag(&self.is_reached);
         let group = config.sparkplug.as_deref().unwrap_or_default();
-        let id = format!("lineside-{}-sparkplug-{:016x}", self.member.id, hash(group.as_bytes()));
+        let id = format!("lineside-{}-sparkplug-{:016x}", self.member.id, fnv1a(group.as_bytes()));
         let mut options = v3::options((connector, login), id);
         options.set_clean_session(true).set_ack_mode(AckMode::Automatic).set_last_will(will);
         let (client, events) = AsyncClient::builder(options).capacity(256).try_build().map_err(link_error)?;

@@ -4,7 +4,7 @@
 //! Gateways thus agree without coordination, regardless of load, and a peer that joins or leaves moves only its own
 //! sessions. An affinity key is only a preference: its order is weighted by capacity, and full peers are skipped.
 
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, fnv1a};
 
 use super::{
     Entry,
@@ -28,7 +28,7 @@ pub(super) fn choose<'a>(
         let (fit, position) = entry.candidate.find(wanted);
         (entry.candidate.default_version(wanted, position), fit == Fit::Ready)
     };
-    let key = hash(session);
+    let key = fnv1a(session.as_bytes());
     let owner = serving()
         .filter(is_eligible)
         .max_by_key(|entry| (standing(entry), score(key, entry.candidate.node)))?;
@@ -71,13 +71,6 @@ fn score(key: u64, node: NodeId) -> (u64, NodeId) {
     let halves = node.as_bytes().as_chunks::<8>().0;
     let hash = halves.iter().fold(key, |hash, half| super::mix(hash ^ u64::from_le_bytes(*half)));
     (hash, node)
-}
-
-/// Hashes a session name or an affinity key with FNV-1a.
-pub(super) fn hash(key: &str) -> u64 {
-    const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-    const PRIME: u64 = 0x0000_0100_0000_01b3;
-    key.bytes().fold(BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME))
 }
 
 /// Returns a peer's weighted score for an affinity key. The smallest wins, and the order is stable while weights are.

@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_wire::{ModelVersion, NodeId, Standing, timing::PredictedTime};
+use lineside_wire::{ModelVersion, NodeId, Standing, fnv1a, timing::PredictedTime};
 use smallvec::SmallVec;
 
 use super::{
@@ -97,7 +97,7 @@ pub(super) enum Algorithm {
 impl Algorithm {
     pub(super) fn of(policy: Policy, affinity: Option<&str>, seed: impl FnOnce() -> u64) -> Self {
         match (policy, affinity) {
-            (_, Some(affinity)) => Self::Rendezvous(affinity::hash(affinity)),
+            (_, Some(affinity)) => Self::Rendezvous(fnv1a(affinity.as_bytes())),
             (Policy::LeastLoad | Policy::Rendezvous, None) => Self::LeastLoad,
             (Policy::RoundRobin, None) => Self::RoundRobin { weighted: false },
             (Policy::WeightedRoundRobin, None) => Self::RoundRobin { weighted: true },

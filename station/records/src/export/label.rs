@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 
 use crate::{Record, Verdict};
+use lineside_wire::fnv1a;
 use serde_json::Value;
 
 /// Longest file name that is made of a text, in bytes. File systems allow 255, which leaves room for a suffix.
@@ -102,7 +103,7 @@ pub fn file_name(text: &str) -> String {
     for (at, c) in text.char_indices() {
         let is_inner = at > 0 && at + 1 < text.len();
         if name.len() >= NAME_BYTES_MAX {
-            let _ = write!(name, "~{:016x}", hash(text.as_bytes()));
+            let _ = write!(name, "~{:016x}", fnv1a(text.as_bytes()));
             break;
         } else if c.is_alphanumeric() || c == '_' || (is_inner && matches!(c, '-' | ' ')) {
             name.push(c);
@@ -113,13 +114,6 @@ pub fn file_name(text: &str) -> String {
         }
     }
     if name.is_empty() { "%".to_owned() } else { name }
-}
-
-/// FNV-1a, which is the same in every release.
-pub(crate) fn hash(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 #[cfg(test)]

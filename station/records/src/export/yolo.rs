@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use crate::{Record, Verdict};
 use lineside_wire::display::one_line;
+use lineside_wire::fnv1a;
 use serde_json::Value;
 
-use crate::export::label::{Labelled, LabelledBy, Model, Unlabelled, decided, hash, name_of};
+use crate::export::label::{Labelled, LabelledBy, Model, Unlabelled, decided, name_of};
 
 /// Most classes: `data.yaml` lists every id below the highest.
 const CLASSES_MAX: usize = 100_000;
@@ -24,7 +25,7 @@ pub(crate) const VAL: &str = "val";
 /// Chooses [`TRAIN`] or [`VAL`] by the content, so that an image is in the same one in every export.
 #[must_use]
 pub fn split(image: &[u8]) -> &'static str {
-    if hash(image).is_multiple_of(VALIDATION_EVERY) { VAL } else { TRAIN }
+    if fnv1a(image).is_multiple_of(VALIDATION_EVERY) { VAL } else { TRAIN }
 }
 
 /// Writes the label files of one data set, and collects its classes.
