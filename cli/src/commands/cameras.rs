@@ -1,9 +1,10 @@
 //! `lineside cameras`: lists the cameras that this machine finds, each with its line for the settings.
 
-use std::{fmt::Write as _, fs};
+use std::fs;
 
 use clap::Args;
 use lineside_station_genicam::Device;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
 use crate::{
@@ -89,16 +90,8 @@ fn video_devices() -> Vec<DiscoveredCamera> {
 
 /// Returns the URL for a device id, percent-encoded: vendor names contain spaces, and a camera can report any name.
 fn url(id: &str) -> String {
-    let mut url = "genicam://".to_owned();
-    for byte in id.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
-            url.push(byte.into());
-        } else {
-            // Writing to a String cannot fail.
-            let _ = write!(url, "%{byte:02X}");
-        }
-    }
-    url
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    format!("genicam://{}", utf8_percent_encode(id, ESCAPED))
 }
 
 fn listing(found: &[DiscoveredCamera]) -> String {

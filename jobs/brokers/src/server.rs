@@ -5,6 +5,7 @@ use std::{io, path::Path, sync::Arc};
 use http::Uri;
 use lineside_certs::{outside_client_config, system_roots};
 use lineside_disk::secret;
+use percent_encoding::percent_decode_str;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -111,16 +112,7 @@ pub(crate) fn reject_password(rest: &str) -> Result<(), String> {
 
 /// Percent-decodes a part of a URL. Invalid escapes stay unchanged, and so does a part that would not be valid UTF-8.
 fn percent_decode(part: &str) -> String {
-    let mut bytes = Vec::with_capacity(part.len());
-    let mut rest = part.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        let digits =
-            tail.get(..2).filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
-        let code = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        bytes.push(code.unwrap_or(*first));
-        rest = if code.is_some() { &tail[2..] } else { tail };
-    }
-    String::from_utf8(bytes).unwrap_or_else(|_| part.to_owned())
+    percent_decode_str(part).decode_utf8().unwrap_or(part.into()).into_owned()
 }
 
 /// Reads a password file, without the line ending. It is read at each connection: a new password needs no restart.

@@ -1,9 +1,10 @@
 //! `PUT /v2/repository/models/{model}`: uploads a model file, and streams it to disk.
 
-use std::{borrow::Cow, collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
 use futures_util::future::BoxFuture;
 use http::StatusCode;
+use lineside_gateway_core::transport::query::query_pairs;
 use lineside_gateway_core::{
     admission::auth::Permission,
     cluster::{Cluster, PushOptions, PushedModel, models::find},
@@ -141,8 +142,7 @@ async fn wait_until_loaded(
 fn parse_attachments(query: Option<&str>) -> Result<VecDeque<(String, usize)>, String> {
     let mut files = VecDeque::new();
     let mut total = 0_usize;
-    for value in query.unwrap_or_default().split('&').filter_map(|part| part.strip_prefix("with=")) {
-        let value = decode_colon(value);
+    for (_, value) in query_pairs(query.unwrap_or_default()).filter(|(name, _)| name == "with") {
         let file = value.rsplit_once(':').and_then(|(name, bytes)| Some((name, bytes.parse().ok()?)));
         let Some((name, bytes)) = file.filter(|(_, bytes)| *bytes > 0) else {
             return Err("the query parameter with must be NAME:BYTES, such as labels.txt:45".to_owned());
@@ -160,11 +160,6 @@ fn parse_attachments(query: Option<&str>) -> Result<VecDeque<(String, usize)>, S
         files.push_back((name.to_owned(), bytes));
     }
     Ok(files)
-}
-
-/// Decodes the colon, which browsers percent-encode. No character of a valid name is encoded.
-fn decode_colon(value: &str) -> Cow<'_, str> {
-    value.split_once("%3A").map_or(value.into(), |(name, bytes)| format!("{name}:{bytes}").into())
 }
 
 fn options(query: Option<&str>) -> Result<PushOptions, String> {

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::Serialize;
 
 use super::headers::OptionalHeaders as _;
+use super::query::query_pairs;
 use crate::flight::Flight;
 
 /// Requests the record, like `?explain` in the query.
@@ -36,12 +37,7 @@ pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
     let off = |value: &str| matches!(value, "0" | "false");
     let by_header = headers.first(&EXPLAIN).is_some_and(|value| !off(value.to_str().unwrap_or_default()));
     by_header
-        || uri.query().is_some_and(|query| {
-            query.split('&').any(|pair| {
-                let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                name == "explain" && !off(value)
-            })
-        })
+        || query_pairs(uri.query().unwrap_or_default()).any(|(name, value)| name == "explain" && !off(&value))
 }
 
 /// Writes the record into the headers of a response, which must otherwise be complete. The request's body took `upload`

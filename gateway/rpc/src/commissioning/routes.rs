@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, StatusCode, header};
+use lineside_gateway_core::transport::query::query_pairs;
 use lineside_gateway_core::{
     admission::auth::Permission,
     endpoints::{self, CommissioningAction},
@@ -64,8 +65,8 @@ impl Query {
                 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
         let mut query = Self::default();
-        for pair in text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=')? {
+        for (name, value) in query_pairs(text.unwrap_or_default()) {
+            match (&*name, &*value) {
                 ("label", "good") => query.label = Some(Label::Good),
                 ("label", "bad") => query.label = Some(Label::Bad),
                 ("recipe", number) => query.recipe = number.parse().ok()?,

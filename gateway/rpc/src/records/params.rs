@@ -2,7 +2,7 @@
 
 use lineside_gateway_core::{
     errors::{excerpt, invalid},
-    transport::query::form_decoded,
+    transport::query::query_pairs,
 };
 use lineside_records::{Filter, RecordId, Search, SeriesQuery, Verdict};
 use lineside_wire::Fault;
@@ -150,9 +150,8 @@ fn check_lengths<const N: usize>(texts: [&Option<String>; N]) -> Result<(), Faul
 /// Turns a query into the object that JSON-RPC would send.
 pub(crate) fn fields_of(query: &str) -> Result<Map<String, Value>, Fault> {
     let mut fields = Map::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, text) = pair.split_once('=').unwrap_or((pair, ""));
-        let text = form_decoded(text);
+    for (name, text) in query_pairs(query) {
+        let name = &*name;
         let wrong = |allowed: &str| invalid(format!("{name} must be {allowed}"));
         let value = match name {
             "from" | "to" => {

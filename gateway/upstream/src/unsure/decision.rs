@@ -1,8 +1,9 @@
 //! What a prediction decides, in a form that can be stored and compared. Pure.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::collections::BTreeMap;
 
 use lineside_wire::fingerprint;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::prediction::{AnyPrediction, Content, Item, each_item};
 
@@ -73,13 +74,6 @@ fn name(item: &Item) -> String {
 
 /// Percent-encoding, which keeps labels apart from the separators.
 fn escaped(label: &str) -> String {
-    let mut text = String::with_capacity(label.len());
-    for byte in label.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            let _infallible = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(label, ESCAPED).to_string()
 }
