@@ -119,9 +119,9 @@ impl Identity {
         let mut authorities = Vec::new();
         let mut trust = None;
         for block in blocks {
-            match &block.label[..] {
+            match block.tag() {
                 pem::CERTIFICATE => {
-                    let one = CertificateDer::from(block.bytes);
+                    let one = CertificateDer::from(block.into_contents());
                     let parsed = ParsedCertificate::of(&one).map_err(|error| damaged(certificate, error))?;
                     let group = if parsed.is_authority && parsed.is_self_issued {
                         &mut authorities
@@ -130,7 +130,7 @@ impl Identity {
                     };
                     group.push(one);
                 }
-                pem::TRUST => trust = Some(files::trust_from_bytes(&block.bytes)),
+                pem::TRUST => trust = Some(files::trust_from_bytes(block.contents())),
                 _ => {}
             }
         }

@@ -1,8 +1,6 @@
 //! Strict PEM parsing: a truncated or incomplete block is an error, and is never skipped.
 
-use std::{fmt::Write as _, str};
-
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ::pem::{EncodeConfig, LineEnding, Pem};
 use rustls_pki_types::CertificateDer;
 
 /// The label of a certificate.
@@ -12,27 +10,12 @@ pub(crate) const REQUEST: &str = "CERTIFICATE REQUEST";
 /// The label of a trust list with its signatures, in MessagePack.
 pub(crate) const TRUST: &str = "LINESIDE TRUST";
 
-/// The line length that RFC 7468 requires.
-const LINE: usize = 64;
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Block {
-    pub(crate) label: String,
-    pub(crate) bytes: Vec<u8>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidPem {
-    #[error("it is not UTF-8 text")]
-    NotText,
-    #[error("line {0} is cut off")]
-    CutOff(usize),
-    #[error("it ends within a block that began in line {0}")]
-    NoEnd(usize),
-    #[error("line {0} is not valid inside a PEM block")]
-    Stray(usize),
-    #[error("the block that ends in line {0} is not base64")]
-    NotBase64(usize),
+    #[error("it is not PEM: {0}")]
+    Malformed(#[from] ::pem::PemError),
+    #[error("one of its blocks is cut off")]
+    Truncated,
     #[error("it holds no {0}")]
     Nothing(&'static str),
     #[error("it has an unexpected {0:?} block")]
@@ -41,13 +24,7 @@ pub(crate) enum InvalidPem {
 
 /// Encodes one PEM block.
 pub(crate) fn write(label: &str, bytes: &[u8]) -> String {
-    let base64 = STANDARD.encode(bytes);
-    let mut text = format!("-----BEGIN {label}-----\n");
-    for line in base64.as_bytes().chunks(LINE) {
-        let line = str::from_utf8(line).expect("base64 is ASCII");
-        let _infallible = writeln!(text, "{line}");
-    }
-    text + &format!("-----END {label}-----\n")
+    ::pem::encode_config(&Pem::new(label, bytes), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 /// Encodes certificates as consecutive PEM blocks.
@@ -56,46 +33,23 @@ pub(crate) fn certificates<'a>(chain: impl IntoIterator<Item = &'a CertificateDe
 }
 
 /// Parses all blocks. Text between them is ignored, except that a line with a leading dash indicates a truncated block.
-pub(crate) fn read(text: &[u8]) -> Result<Vec<Block>, InvalidPem> {
-    let text = str::from_utf8(text).map_err(|_| InvalidPem::NotText)?;
-    let mut blocks = Vec::new();
-    let mut open: Option<(&str, usize, String)> = None;
-    for (number, line) in (1..).zip(text.lines().map(str::trim_end)) {
-        let bounded = |what: &str| line.strip_circumfix(what, "-----");
-        match &mut open {
-            None => match bounded("-----BEGIN ") {
-                Some(label) => open = Some((label, number, String::new())),
-                None if line.starts_with('-') => return Err(InvalidPem::CutOff(number)),
-                None => {}
-            },
-            Some((label, _, base64)) => match bounded("-----END ") {
-                Some(ended) if ended == *label => {
-                    let bytes = STANDARD.decode(&*base64).map_err(|_| InvalidPem::NotBase64(number))?;
-                    blocks.push(Block { label: (*label).to_owned(), bytes });
-                    open = None;
-                }
-                Some(_) => return Err(InvalidPem::Stray(number)),
-                None if line.contains('-') => return Err(InvalidPem::CutOff(number)),
-                None => base64.push_str(line),
-            },
-        }
-    }
-    match open {
-        Some((_, began, _)) => Err(InvalidPem::NoEnd(began)),
-        None => Ok(blocks),
-    }
+pub(crate) fn read(text: &[u8]) -> Result<Vec<Pem>, InvalidPem> {
+    let blocks = ::pem::parse_many(text)?;
+    // The library skips a block that lacks its end.
+    let delimiters = text.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"-")).count();
+    if delimiters == 2 * blocks.len() { Ok(blocks) } else { Err(InvalidPem::Truncated) }
 }
 
 /// Parses one or more certificates, and rejects any other block.
 pub(crate) fn read_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
     let blocks = read(text)?;
-    if let Some(other) = blocks.iter().find(|block| block.label != CERTIFICATE) {
-        return Err(InvalidPem::OtherBlock(other.label.chars().take(40).collect()));
+    if let Some(other) = blocks.iter().find(|block| block.tag() != CERTIFICATE) {
+        return Err(InvalidPem::OtherBlock(other.tag().chars().take(40).collect()));
     }
     if blocks.is_empty() {
         Err(InvalidPem::Nothing("certificate"))
     } else {
-        Ok(blocks.into_iter().map(|block| block.bytes.into()).collect())
+        Ok(blocks.into_iter().map(|block| block.into_contents().into()).collect())
     }
 }
 
@@ -111,7 +65,7 @@ mod tests {
     fn what_is_written_is_read() {
         let read = read_certificates(bundle().as_bytes()).unwrap();
         assert_eq!(read, [CertificateDer::from(vec![7; 100]), CertificateDer::from(vec![8; 48])]);
-        assert!(bundle().lines().all(|line| line.len() <= LINE));
+        assert!(bundle().lines().all(|line| line.len() <= 64));
         let with_words = format!("subject=press\n\n{}issuer=plant\r\n", bundle().replace('\n', "\r\n"));
         assert_eq!(read_certificates(with_words.as_bytes()).unwrap(), read);
     }
@@ -143,6 +97,6 @@ mod tests {
         for text in wrong {
             assert!(read_certificates(text.as_bytes()).is_err(), "{text}");
         }
-        assert_eq!(read_certificates(&[0xff, 0xfe]), Err(InvalidPem::NotText));
+        assert!(read_certificates(&[0xff, 0xfe]).is_err());
     }
 }

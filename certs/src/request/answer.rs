@@ -156,9 +156,9 @@ fn issued(
 pub fn request_from_pem(text: &str) -> Result<Vec<u8>, EnrolError> {
     let mut blocks = blocks_of(text, REQUEST_BYTES_MAX)?;
     match (blocks.pop(), blocks.len()) {
-        (Some(block), 0) if block.label == pem::REQUEST => {
-            if block.bytes.len() <= lineside_wire::CSR_BYTES_MAX {
-                Ok(block.bytes)
+        (Some(block), 0) if block.tag() == pem::REQUEST => {
+            if block.contents().len() <= lineside_wire::CSR_BYTES_MAX {
+                Ok(block.into_contents())
             } else {
                 Err(EnrolError::File("a request is shorter".to_owned()))
             }
@@ -184,10 +184,10 @@ pub fn enrolled_from_pem(text: &str) -> Result<Enrolled, EnrolError> {
     let mut certificates = Vec::new();
     let mut trust = None::<SignedTrust>;
     for block in blocks_of(text, RESPONSE_BYTES_MAX)? {
-        match (&block.label[..], &trust) {
-            (pem::CERTIFICATE, _) => certificates.push(ByteBuf::from(block.bytes)),
+        match (block.tag(), &trust) {
+            (pem::CERTIFICATE, _) => certificates.push(ByteBuf::from(block.into_contents())),
             (pem::TRUST, None) => {
-                trust = Some(files::trust_from_bytes(&block.bytes).map_err(EnrolError::File)?);
+                trust = Some(files::trust_from_bytes(block.contents()).map_err(EnrolError::File)?);
             }
             (other, _) => return Err(EnrolError::File(format!("unexpected {other:?} block"))),
         }
@@ -200,7 +200,7 @@ pub fn enrolled_from_pem(text: &str) -> Result<Enrolled, EnrolError> {
     }
 }
 
-fn blocks_of(text: &str, bytes_max: usize) -> Result<Vec<pem::Block>, EnrolError> {
+fn blocks_of(text: &str, bytes_max: usize) -> Result<Vec<::pem::Pem>, EnrolError> {
     if text.len() <= bytes_max {
         pem::read(text.as_bytes()).map_err(|error| EnrolError::File(error.to_string()))
     } else {
