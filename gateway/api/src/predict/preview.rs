@@ -47,7 +47,5 @@ fn file_in_form(
     let closing = format!("\r\n--{}--\r\n", form::boundary(content_type).ok()?);
     let truncated = Bytes::from([head, closing.as_bytes()].concat());
     let file = input_part(&truncated, content_type, parameters).ok()?.bytes;
-    let start = head.len().checked_sub(file.len())?;
-    std::ptr::eq(&truncated[start..head.len()], &file[..])
-        .then_some(start..length.checked_sub(closing.len())?)
+    Some(head.strip_suffix(&file[..])?.len()..length.checked_sub(closing.len())?)
 }
