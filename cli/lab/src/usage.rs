@@ -1,7 +1,11 @@
 //! The CPU time and memory of processes, from `/proc`. Without `/proc`, all values are zero.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::time::Duration;
 
+use procfs_core::{
+    FromRead as _,
+    process::{Stat, Status},
+};
 use serde::Serialize;
 
 /// Ticks per second in `/proc/PID/stat`: a constant of Linux's user-space interface, whatever the kernel's own tick
@@ -22,14 +26,9 @@ impl Usage {
     #[must_use]
     pub fn of(pid: Option<u32>) -> Self {
         let Some(pid) = pid else { return Self::default() };
-        let read = |file: &str| {
-            let path: PathBuf = ["/proc", &pid.to_string(), file].iter().collect();
-            fs::read_to_string(path).unwrap_or_default()
-        };
-        Self {
-            cpu: cpu(&read("stat")).unwrap_or_default(),
-            memory: memory(&read("status")).unwrap_or_default(),
-        }
+        let ticks = Stat::from_file(format!("/proc/{pid}/stat")).map_or(0, |stat| stat.utime + stat.stime);
+        let kibibytes = Status::from_file(format!("/proc/{pid}/status")).ok().and_then(|status| status.vmrss);
+        Self { cpu: Duration::from_secs(ticks) / TICKS_PER_SECOND, memory: kibibytes.unwrap_or(0) * 1024 }
     }
 
     /// Returns the sum of both.
@@ -45,34 +44,9 @@ impl Usage {
     }
 }
 
-/// Parses the user and system time from `/proc/PID/stat`. The process name before them may contain anything, but ends
-/// at the last parenthesis.
-fn cpu(stat: &str) -> Option<Duration> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    // Fields 14 and 15; the name is field 2.
-    let mut times = fields.split_whitespace().skip(11);
-    let ticks = times.next()?.parse::<u32>().ok()?.saturating_add(times.next()?.parse().ok()?);
-    Some(Duration::from_secs(ticks.into()) / TICKS_PER_SECOND)
-}
-
-/// Parses the resident memory from `/proc/PID/status`.
-fn memory(status: &str) -> Option<u64> {
-    let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix("kB")?;
-    Some(kibibytes.trim().parse::<u64>().ok()? * 1024)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_and_memory_are_found_whatever_the_process_is_called() {
-        let stat = "7 (line) side) S 1 7 7 0 -1 4194560 900 0 1 0 250 50 0 0 20 0 9 0 100 1 2";
-        assert_eq!(cpu(stat), Some(Duration::from_secs(3)));
-        assert_eq!(cpu("7 (line"), None);
-        assert_eq!(memory("Name:\tlineside\nVmRSS:\t   20480 kB\n"), Some(20 << 20));
-        assert_eq!(memory("Name:\tlineside\n"), None);
-    }
 
     #[test]
     fn a_missing_process_has_zero_usage() {

@@ -11,6 +11,7 @@ use lineside_node::{
     ClusterModels, IsolationConfig, LegacyModels, LoadCheck, ModelControl, Node, NodeConfig, SchemaValidator,
     runtime::RuntimeLibrary, validation::ValidationConfig,
 };
+use procfs_core::{FromRead as _, Meminfo};
 
 use crate::config::{self, Config, Control};
 
@@ -97,9 +98,7 @@ pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
 pub(super) fn usable_memory() -> u64 {
     const UNKNOWN: u64 = 8 << 30;
     const MIN: u64 = 1 << 30;
-    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB"));
-    let total = total.and_then(|kibibytes| kibibytes.trim().parse::<u64>().ok());
-    let machine_limit = total.map_or(UNKNOWN, |kibibytes| (kibibytes.saturating_mul(1024) / 4 * 3).max(MIN));
+    let machine_limit =
+        Meminfo::from_file("/proc/meminfo").map_or(UNKNOWN, |memory| (memory.mem_total / 4 * 3).max(MIN));
     lineside_disk::cgroup::memory().map_or(machine_limit, |cgroup| machine_limit.min(cgroup.limit / 4 * 3))
 }

@@ -1,7 +1,8 @@
 //! Termination signals for commands that must clean up before they exit.
 
-use std::{fs, io};
+use std::io;
 
+use procfs_core::{FromRead as _, process::Status};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Listens for SIGINT, SIGTERM and SIGHUP (a closed terminal), which then no longer terminate the process.
@@ -18,7 +19,8 @@ impl Stop {
     /// # Errors
     /// A handler cannot be registered.
     pub fn listen() -> io::Result<Self> {
-        let ignored = ignores_hangup(&fs::read_to_string("/proc/self/status").unwrap_or_default());
+        // Bit 0 of the mask is signal 1.
+        let ignored = Status::from_file("/proc/self/status").is_ok_and(|status| status.sigign & 1 == 1);
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
@@ -39,22 +41,5 @@ impl Stop {
             _ = self.terminate.recv() => {}
             _ = hangup => {}
         }
-    }
-}
-
-/// Whether a process ignores SIGHUP, according to its `/proc` status. Bit 0 of the mask is signal 1.
-fn ignores_hangup(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nohup_is_seen() {
-        assert!(ignores_hangup("Name:\tlineside\nSigIgn:\t0000000000001001\n"));
-        assert!(!ignores_hangup("SigIgn:\t0000000000001000\n") && !ignores_hangup(""));
     }
 }

@@ -1,12 +1,21 @@
 //! `member.resources`: this machine's CPU, memory and disk usage. An open web UI polls them, since they change too
 //! often for gossip.
 
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
 use lineside_disk::FileWorker;
 use lineside_gateway::management::{Resources, Usage};
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::PayloadBuilder;
+use procfs_core::{CpuTime, ExplicitSystemInfo, FromRead as _, FromReadSI as _, KernelStats, Meminfo};
+
+/// Ticks are only compared with each other, so their length does not matter.
+const ANY_SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
+    boot_time_secs: 0,
+    ticks_per_second: 100,
+    page_size: 4096,
+    is_little_endian: cfg!(target_endian = "little"),
+};
 
 /// Reads resource usage off the network thread.
 #[derive(Clone)]
@@ -24,8 +33,13 @@ impl ResourceMeter {
         let Self { data_dir, files } = self.clone();
         Served::Later(Box::pin(async move {
             let read = move || {
-                let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-                let stat = text("/proc/stat");
+                let stat = KernelStats::from_file("/proc/stat", &ANY_SYSTEM).ok();
+                let machine = Meminfo::from_file("/proc/meminfo").ok().and_then(|memory| {
+                    Some(Usage {
+                        used: memory.mem_total.saturating_sub(memory.mem_available?),
+                        total: memory.mem_total,
+                    })
+                });
                 let disk = rustix::fs::statvfs(&data_dir).ok().map(|disk| {
                     // As `df` counts: blocks that are reserved for root are neither used nor available.
                     let used = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize);
@@ -34,12 +48,9 @@ impl ResourceMeter {
                 let cgroup = lineside_disk::cgroup::memory()
                     .map(|cgroup| Usage { used: cgroup.used, total: cgroup.limit });
                 Ok(Resources {
-                    cores: cores(&stat),
-                    cpu: cpu(&stat),
-                    memory: memory(&text("/proc/meminfo"))
-                        .into_iter()
-                        .chain(cgroup)
-                        .min_by_key(|usage| usage.total),
+                    cores: stat.as_ref().and_then(|stat| stat.cpu_time.len().try_into().ok()),
+                    cpu: stat.map(|stat| cpu(&stat.total)),
+                    memory: machine.into_iter().chain(cgroup).min_by_key(|usage| usage.total),
                     disk,
                 })
             };
@@ -48,27 +59,11 @@ impl ResourceMeter {
     }
 }
 
-fn cores(stat: &str) -> Option<u32> {
-    let lines = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
-    u32::try_from(lines.count()).ok().filter(|cores| *cores > 0)
-}
-
-fn cpu(stat: &str) -> Option<Usage> {
-    // The columns after the eighth are part of the first two.
-    let columns = stat.lines().find_map(|line| line.strip_prefix("cpu "))?.split_whitespace().take(8);
-    let ticks: Vec<u64> = columns.map(|column| column.parse().ok()).collect::<Option<_>>()?;
-    let [_, _, _, idle, waiting, ..] = ticks[..] else { return None };
-    let total: u64 = ticks.iter().sum();
-    Some(Usage { used: total - idle - waiting, total })
-}
-
-fn memory(meminfo: &str) -> Option<Usage> {
-    let bytes = |name: &str| {
-        let kib = meminfo.lines().find_map(|line| line.strip_circumfix(name, "kB"))?;
-        kib.trim().parse::<u64>().ok()?.checked_mul(1024)
-    };
-    let total = bytes("MemTotal:")?;
-    Some(Usage { used: total.saturating_sub(bytes("MemAvailable:")?), total })
+/// The time of guests is part of `user` and `nice`.
+fn cpu(ticks: &CpuTime) -> Usage {
+    let others: u64 = [ticks.irq, ticks.softirq, ticks.steal].into_iter().flatten().sum();
+    let used = ticks.user + ticks.nice + ticks.system + others;
+    Usage { used, total: used + ticks.idle + ticks.iowait.unwrap_or(0) }
 }
 
 #[cfg(test)]
@@ -76,12 +71,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_time_and_caches_are_not_used() {
-        let stat =
-            "cpu  10 1 5 70 4 0 2 8 3 0\ncpu0 5 0 2 35 2 0 1 4 0 0\ncpu1 5 1 3 35 2 0 1 4 3 0\nctxt 7\n";
-        assert_eq!((cpu(stat), cores(stat)), (Some(Usage { used: 26, total: 100 }), Some(2)));
-        let meminfo = "MemTotal:  8 kB\nMemFree:  1 kB\nMemAvailable:  6 kB\n";
-        assert_eq!(memory(meminfo), Some(Usage { used: 2048, total: 8192 }));
-        assert_eq!((cpu(""), cores(""), memory("")), (None, None, None));
+    fn idle_time_is_not_used() {
+        let stat = "cpu  10 1 5 70 4 0 2 8 3 0\nctxt 7\nbtime 1\nprocesses 1\n";
+        let stat = KernelStats::from_read(stat.as_bytes(), &ANY_SYSTEM).unwrap();
+        assert_eq!(cpu(&stat.total), Usage { used: 26, total: 100 });
     }
 }
