@@ -35,6 +35,7 @@ pub mod gateway_method;
 mod hash;
 mod ids;
 pub mod image_check;
+mod image_format;
 mod jobs;
 mod key_limit;
 mod keys;
@@ -90,6 +91,7 @@ pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use hash::fnv1a;
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, RequestId, Role};
+pub use image_format::ImageFormat;
 pub use jobs::{JobsAnswer, JobsRequest, ReplicationConnectParams, ReplicationPort};
 pub use key_limit::{InvalidRate, KeyLimit, KeyRevision, Rate};
 pub use keys::{

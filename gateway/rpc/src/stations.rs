@@ -15,7 +15,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     transport::{headers, query::query_pairs, response::HttpResponse},
 };
-use lineside_wire::{Fault, FaultCode, RequestClient};
+use lineside_wire::{Fault, FaultCode, ImageFormat, RequestClient};
 use prometheus_client::registry::Registry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -62,10 +62,6 @@ pub const OF_STANDBY: &str = "its standby ";
 
 /// Replaces a message that may contain the address of a camera or PLC.
 const REDACTED: &str = "details are shown only to API keys that may call cluster.members";
-
-/// The magic numbers of the media types that images are served as. Unlike SVG, none can contain a script.
-const IMAGE_TYPES: [(&[u8], &str); 3] =
-    [(b"\xff\xd8\xff", "image/jpeg"), (b"\x89PNG", "image/png"), (b"BM", "image/bmp")];
 
 const FRAME: HeaderName = HeaderName::from_static("x-lineside-frame");
 const AGE: HeaderName = HeaderName::from_static("x-lineside-age");
@@ -414,10 +410,11 @@ pub fn answer_image<'a>(
 }
 
 pub(crate) fn image_response(file: Bytes) -> HttpResponse {
-    let known = IMAGE_TYPES.into_iter().find(|(magic, _)| file.starts_with(magic));
+    // Unlike SVG, none of these formats can contain a script.
+    let known = ImageFormat::of(&file);
     let mut response = HttpResponse::text(
         StatusCode::OK,
-        known.map_or("application/octet-stream", |(_, media_type)| media_type),
+        known.map_or("application/octet-stream", ImageFormat::media_type),
         file,
     );
     response.headers.extend([

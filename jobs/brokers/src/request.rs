@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use lineside_disk::text::{self, NotText};
 use lineside_jobs::Request;
-use lineside_wire::{PART_BYTES_MAX, PART_HEADER, display::one_line};
+use lineside_wire::{ImageFormat, PART_BYTES_MAX, PART_HEADER, display::one_line};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json, value::RawValue};
 
@@ -27,9 +27,6 @@ pub const AUTO_ROUTE: (&str, &str) = ("x-lineside-route", "auto");
 
 /// The name of a message's part number: as a property, a header, or a field.
 pub(crate) const PART: &str = "part";
-
-/// The magic numbers of JPEG, PNG and TIFF files.
-const IMAGE_MAGIC: [&[u8]; 6] = [b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
 
 /// The content of a message.
 #[derive(Debug)]
@@ -155,7 +152,7 @@ pub(crate) fn read(
         id: None,
         part: None,
     };
-    if is_image(&body) {
+    if ImageFormat::of(&body).is_some() {
         return Ok(predict(&[], body));
     }
     // Files that people save may have a byte order mark, or be UTF-16.
@@ -204,12 +201,6 @@ pub(crate) fn part_header(part: &str) -> Option<(String, String)> {
     Some(part[start..].trim())
         .filter(|part| !part.is_empty())
         .map(|part| (PART_HEADER.to_owned(), part.to_owned()))
-}
-
-fn is_image(body: &[u8]) -> bool {
-    // A text can begin with these letters too, but has no zero bytes, as the header's 32-bit fields do.
-    let is_bitmap = body.starts_with(b"BM") && body.iter().take(18).any(|byte| *byte == 0);
-    is_bitmap || IMAGE_MAGIC.iter().any(|magic| body.starts_with(magic))
 }
 
 #[cfg(test)]

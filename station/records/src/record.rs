@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use lineside_wire::ImageFormat;
 use lineside_wire::{
     RequestClient, Verdict,
     summary::{Label, PredictionJson},
@@ -185,31 +186,19 @@ pub struct ImageInfo {
     pub bytes: u64,
 }
 
-/// The first bytes, media type and extension of each image format that a node decodes.
-const FORMATS: [(&[u8], &str, &str); 7] = [
-    (b"\xff\xd8\xff", "image/jpeg", "jpg"),
-    (b"\x89PNG\r\n\x1a\n", "image/png", "png"),
-    (b"BM", "image/bmp", "bmp"),
-    (b"II*\0", "image/tiff", "tif"),
-    (b"MM\0*", "image/tiff", "tif"),
-    (b"II+\0", "image/tiff", "tif"),
-    (b"MM\0+", "image/tiff", "tif"),
-];
-
 impl ImageInfo {
     /// Describes a file.
     #[must_use]
     pub fn of(file: &[u8]) -> Self {
-        let format = FORMATS.iter().find(|(magic, ..)| file.starts_with(magic));
-        let media_type = format.map_or("application/octet-stream", |(_, media_type, _)| media_type);
+        let media_type = ImageFormat::of(file).map_or("application/octet-stream", ImageFormat::media_type);
         Self { media_type: media_type.to_owned(), bytes: file.len() as u64 }
     }
 
     /// The usual end of such a file's name, without the dot; `bin` for an unknown format.
     #[must_use]
     pub fn extension(&self) -> &'static str {
-        let format = FORMATS.iter().find(|(_, media_type, _)| *media_type == self.media_type);
-        format.map_or("bin", |(.., extension)| extension)
+        let format = ImageFormat::ALL.into_iter().find(|format| format.media_type() == self.media_type);
+        format.map_or("bin", ImageFormat::extension)
     }
 }
 

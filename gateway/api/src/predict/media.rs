@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use lineside_gateway_core::errors::Rejection;
-use lineside_wire::{InputMedia, TaskSpec};
+use lineside_wire::{ImageFormat, InputMedia, TaskSpec};
 
 /// The kind of input that is sent to the node.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,7 +35,9 @@ pub(super) fn check<'a>(
     let media = essence(content_type);
     let (formats, example) = match spec.map(|spec| (spec.media, spec.example)) {
         Some((InputMedia::Image, _)) => return check_image(&media, body),
-        None if media.starts_with("image/") || is_image(body) => return check_image(&media, body),
+        None if media.starts_with("image/") || ImageFormat::of(body).is_some() => {
+            return check_image(&media, body);
+        }
         None => ("an image, JSON, CSV or plain text", ""),
         Some((InputMedia::Text, example)) => ("plain text (text/plain), or JSON such as ", example),
         Some((InputMedia::Json, example)) => ("JSON such as ", example),
@@ -45,7 +47,7 @@ pub(super) fn check<'a>(
         _ if body.is_empty() => {
             return Err(Rejection::bad_request(format!("the body is empty: send {formats}{example}")));
         }
-        _ if is_image(body) => {
+        _ if ImageFormat::of(body).is_some() => {
             return Err(unsupported(format!("this model takes no images: send {formats}{example}")));
         }
         media if GENERIC_TYPES.contains(&media) || CSV_ALIASES.contains(&media) => None,
@@ -71,30 +73,18 @@ fn check_image(media: &str, body: &[u8]) -> Result<Media<'static>, Rejection> {
         let text = "there is no image: the body is empty; send the bytes of a JPEG, PNG, BMP or TIFF file";
         return Err(Rejection::bad_request(text));
     }
-    if body.get(4..8) == Some(b"ftyp") && !is_image(body) {
+    if body.get(4..8) == Some(b"ftyp") && ImageFormat::of(body).is_none() {
         return Err(unsupported(
             "the file is HEIC, AVIF or a video, which is not read: save it as JPEG or PNG",
         ));
     }
-    if !is_image(body) {
+    if ImageFormat::of(body).is_none() {
         return Err(unsupported(
             "the bytes do not begin like a JPEG, PNG, BMP or TIFF file: send the file as it is, for example \
              `curl --data-binary @part.jpg`",
         ));
     }
     Ok(Media::Image)
-}
-
-fn is_image(body: &[u8]) -> bool {
-    match body {
-        [0xff, 0xd8, 0xff, ..]
-        | [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..]
-        | [b'I', b'I', b'*' | b'+', 0, ..]
-        | [b'M', b'M', 0, b'*' | b'+', ..] => true,
-        // A text can also begin with `BM`, but has no zero bytes, unlike the 32-bit fields of a BMP header.
-        [b'B', b'M', header @ ..] => header.iter().take(16).any(|byte| *byte == 0),
-        _ => false,
-    }
 }
 
 fn unsupported(text: impl Into<String>) -> Rejection {

@@ -26,9 +26,6 @@ use super::{
     raster::{Format, Raster},
 };
 
-/// How TIFF and BigTIFF files begin, in both byte orders.
-const TIFF_STARTS: [&[u8]; 4] = [b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
-
 /// Most pixels of an image: beyond the sensors of the line (a 45 megapixel camera fits), and a bound for memory, of
 /// which decoding takes up to ten bytes a pixel.
 pub(crate) const IMAGE_PIXELS_MAX: u64 = 50_000_000;
@@ -150,7 +147,7 @@ fn decode_file(file: &[u8]) -> Result<Content<'_>, String> {
             Some(raster) => Ok(Content { raster, deep: None, omission: None }),
             None => pixels("BMP", decoder, Container::default()),
         }
-    } else if TIFF_STARTS.iter().any(|start| file.starts_with(start)) {
+    } else if lineside_wire::ImageFormat::of(file) == Some(lineside_wire::ImageFormat::Tiff) {
         let file = &*container::with_usual_fill_order(file)?;
         let mut decoder = TiffDecoder::new(Cursor::new(file)).map_err(|error| rejection("TIFF", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;

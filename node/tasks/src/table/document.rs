@@ -1,6 +1,7 @@
 //! From the bytes of a request to rows: encoding and format. Pure.
 
 use lineside_disk::text::with_line_feeds;
+use lineside_wire::ImageFormat;
 
 use super::{
     cell::{ColumnType, Row},
@@ -43,12 +44,8 @@ fn foreign_format(bytes: &[u8]) -> Option<&'static str> {
             "a workbook (.xlsx, .ods) or a ZIP archive: save the sheet as \"CSV UTF-8\""
         }
         [0xd0, 0xcf, 0x11, 0xe0, ..] => "an Excel workbook (.xls): save the sheet as \"CSV UTF-8\"",
-        [0x89, b'P', b'N', b'G', ..]
-        | [0xff, 0xd8, 0xff, ..]
-        | [b'B', b'M', _, _, _, _, 0, 0, 0, 0, ..]
-        | [b'I', b'I', 42 | 43, 0, ..]
-        | [b'M', b'M', 0, 42 | 43, ..]
-        | [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..]
+        _ if ImageFormat::of(bytes).is_some() => "an image: check the model's name",
+        [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..]
         | [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => {
             "an image: check the model's name"
         }

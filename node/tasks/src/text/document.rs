@@ -4,8 +4,8 @@ use bytes::Bytes;
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, InferParams, Limits, ModelName, Parameter, Task, Tensor, bytes_elements,
-    bytes_tensor,
+    Datatype, Fault, FaultCode, ImageFormat, InferParams, Limits, ModelName, Parameter, Task, Tensor,
+    bytes_elements, bytes_tensor,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -25,9 +25,8 @@ const ERROR_CHARS_MAX: usize = 300;
 /// Content types that clients send when they were told none.
 const UNSPECIFIC_TYPES: [&str; 3] = ["", "application/octet-stream", "application/x-www-form-urlencoded"];
 
-/// How PNG, JPEG, GIF, WebP, BMP and TIFF files begin.
-const IMAGE_SIGNATURES: [&[u8]; 9] =
-    [b"\x89PNG", b"\xff\xd8\xff", b"GIF8", b"RIFF", b"BM", b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
+/// How GIF and WebP files begin.
+const OTHER_IMAGES: [&[u8]; 2] = [b"GIF8", b"RIFF"];
 
 const NO_IMAGES: &str = "an image was sent, but this model takes text";
 
@@ -114,7 +113,12 @@ fn decode(bytes: &[u8], content_type: &str) -> Result<String, String> {
     match decode_document(bytes, content_type) {
         Ok(text) if text.is_empty() => Err("the document is empty: send text".to_owned()),
         Ok(text) => Ok(text.into_owned()),
-        Err(_) if IMAGE_SIGNATURES.iter().any(|start| bytes.starts_with(start)) => Err(NO_IMAGES.to_owned()),
+        Err(_)
+            if ImageFormat::of(bytes).is_some()
+                || OTHER_IMAGES.iter().any(|start| bytes.starts_with(start)) =>
+        {
+            Err(NO_IMAGES.to_owned())
+        }
         Err(error) => Err(format!("the document {error}")),
     }
 }
