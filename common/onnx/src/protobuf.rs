@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use lineside_wire::varint;
+use prost::encoding::{decode_varint, encode_varint};
 
 /// A field of a protobuf message, by where it lies.
 pub struct Field {
@@ -44,17 +44,16 @@ pub fn fields(message: &[u8]) -> Option<Vec<Field>> {
 
 /// Decodes the varint at `at`, and advances `at` past it.
 pub fn read(message: &[u8], at: &mut usize) -> Option<u64> {
-    varint::decode(|| message.get(*at).copied().inspect(|_| *at += 1).ok_or(())).ok()?
+    let mut rest = message.get(*at..)?;
+    let value = decode_varint(&mut rest).ok()?;
+    *at = message.len() - rest.len();
+    Some(value)
 }
 
 /// Encodes a varint.
-pub fn varint(mut value: u64) -> Vec<u8> {
+pub fn varint(value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    while value >= 0x80 {
-        bytes.push(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value.to_le_bytes()[0]);
+    encode_varint(value, &mut bytes);
     bytes
 }
 
