@@ -77,8 +77,7 @@ pub use lineside_member_control::{
     error::{FailureKind, MemberError, reasons},
     models::{
         Inheritance, KnownBadOrder, Push, PushError, await_withdrawal, check_rollback,
-        inherited_signature_path, is_by_removal, lacks_version, on_thread, push_targets, signature_path,
-        signed_contents,
+        inherited_signature_path, lacks_version, on_thread, push_targets, signature_path, signed_contents,
     },
     pushed_settings::push::{ApplyError, SettingsPush},
     reload_signal::ReloadSignal,

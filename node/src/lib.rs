@@ -140,9 +140,9 @@ pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::settings::Precision;
 pub use lineside_node_repository::{
-    ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RejectedEntry, Replica, RepositoryVersion,
-    VersionFiles, VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts,
-    load_check::LoadCheck, open_files::OpenFiles, place_of, received_path, received_steps,
+    ClusterModels, LocalVersion, PipelineNeeds, RejectedEntry, Replica, RepositoryVersion, VersionFiles,
+    VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck,
+    open_files::OpenFiles, place_of, received_path, received_steps,
 };
 pub use lineside_node_runtime::{
     backend::ExecutionOverride,
@@ -152,7 +152,7 @@ pub use lineside_node_runtime::{
     threads::yield_to_the_network,
 };
 pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_settings};
-pub use loader::{Capabilities, is_by_order};
+pub use loader::Capabilities;
 pub use migrate::LegacyModels;
 pub use node::{Node, NodeConfig, NodeError};
 pub use offline::OfflineSession;

@@ -12,12 +12,11 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use lineside_node_repository::{
-    ClusterModels, MODELS_MAX, RejectedEntry, RepositoryVersion, Signature, VersionFiles, VersionId,
-    WITHDRAWN, clipped,
+    ClusterModels, MODELS_MAX, RejectedEntry, RepositoryVersion, Signature, VersionFiles, VersionId, clipped,
 };
 use lineside_wire::{
     Fault, FaultCode, LoadCounts, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion,
-    SharedPipeline, StatisticsParams, UsedModel,
+    SharedPipeline, StatisticsParams, UsedModel, Withheld,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -64,7 +63,8 @@ impl Entry {
     fn listed(&self) -> ModelInfo {
         let mut info = ModelInfo::clone(&self.info);
         if self.is_withdrawn && info.takes_requests() {
-            (info.state, info.reason, info.slots) = (ModelState::Unavailable, Some(WITHDRAWN.to_owned()), 0);
+            (info.state, info.reason, info.slots) =
+                (ModelState::Unavailable, Some(Withheld::Withdrawn.reason().to_owned()), 0);
             info.engine.iter_mut().for_each(|engine| engine.on_demand = false);
         }
         info

@@ -49,7 +49,6 @@ use crate::{
     writers::Writers,
 };
 
-pub use commands::is_by_order;
 use listing::ON_DEMAND;
 pub(crate) use served::ServedVersions;
 pub use validation::Capabilities;

@@ -26,11 +26,11 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
 use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_node_repository::{
-    VersionId, WITHDRAWN,
+    VersionId,
     settings::{NokDifference, RolloutSteps},
 };
 use lineside_wire::{
-    ModelInfo, ModelName, ModelVersion, RolloutInfo, RolloutState, Tensor, versions::RolloutOutcome,
+    ModelInfo, ModelName, ModelVersion, RolloutInfo, RolloutState, Tensor, Withheld, versions::RolloutOutcome,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -40,7 +40,6 @@ use self::decision::{Decision, Rollout};
 use crate::statistics::now_ms;
 
 pub(crate) use decision::{Route, Side};
-pub(crate) use lineside_wire::versions::ABORTED;
 use parking_lot::{Mutex, MutexGuard};
 use verdicts::VerdictLabels;
 
@@ -53,9 +52,6 @@ const PROMOTED_AT_MS: u64 = 1;
 
 /// Maximum size of the state file: twice that of a full list.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-
-/// The reason listed for a version whose rollout a newer version superseded.
-pub(crate) const SUPERSEDED: &str = "a newer version came before its rollout had ended";
 
 /// Another node's report on a rollout.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -287,7 +283,8 @@ impl Rollouts {
                 && other.info.state == RolloutState::Running
         })?;
         // The timestamp stays 0, so that a promotion which this node has missed takes precedence.
-        (canary.info.state, canary.info.reason) = (RolloutState::Back, Some(SUPERSEDED.to_owned()));
+        (canary.info.state, canary.info.reason) =
+            (RolloutState::Back, Some(Withheld::Superseded.reason().to_owned()));
         let canary = canary.clone();
         self.save(&known);
         Some(canary)
@@ -304,7 +301,7 @@ impl Rollouts {
             return false;
         }
         // Only a load tells its content. With a timestamp of 0, any other node's decision takes precedence.
-        let (state, reason) = (RolloutState::Back, Some(SUPERSEDED.to_owned()));
+        let (state, reason) = (RolloutState::Back, Some(Withheld::Superseded.reason().to_owned()));
         let info = RolloutInfo { state, from, content: String::new(), at_ms: 0, reason };
         let VersionId { name, version } = id.clone();
         known.put(KnownRollout { name, version, files, plain_content: String::new(), info });
@@ -494,7 +491,7 @@ impl Rollouts {
     pub(crate) fn describe(&self, listed: &mut ModelInfo) {
         let id = VersionId { name: listed.name.clone(), version: listed.version };
         if let Some(known) = self.lock().of(&id).filter(|known| !known.is_untried()) {
-            if known.info.state == RolloutState::Back && listed.reason.as_deref() == Some(WITHDRAWN) {
+            if known.info.state == RolloutState::Back && listed.withheld() == Some(Withheld::Withdrawn) {
                 listed.reason = Some(rollback_reason(&id, &known.info));
             }
             let engine = listed.engine.get_or_insert_default();
@@ -508,10 +505,10 @@ impl Rollouts {
 }
 
 fn rollback_reason(VersionId { name, version }: &VersionId, info: &RolloutInfo) -> String {
-    match info.reason.as_deref() {
-        Some(ABORTED) | None => ABORTED.to_owned(),
-        Some(SUPERSEDED) => SUPERSEDED.to_owned(),
-        Some(reason) => format!(
+    let reason = info.reason.as_deref().unwrap_or(Withheld::Aborted.reason());
+    match Withheld::parse(reason) {
+        Some(Withheld::Aborted | Withheld::Superseded) => reason.to_owned(),
+        _ => format!(
             "failed as a canary beside version {}: {reason}. `lineside rollout promote {name} --version {version}` \
              promotes it anyway",
             info.from

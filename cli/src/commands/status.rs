@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr, time::Duratio
 use clap::Args;
 use lineside_client::{Roster, Standing};
 use lineside_diagnosis::{
-    ClusterDiagnostic, IntendedReasons,
+    ClusterDiagnostic,
     redundancy::{MachineLosses, losses},
     subject,
 };
@@ -41,12 +41,6 @@ const URGENT: &[&str] = &[
     subject::CA_CERTIFICATE,
     lineside_wire::problem::COPIES,
 ];
-
-/// Recognises the reasons for which a version is unavailable on purpose.
-const INTENDED: IntendedReasons = IntendedReasons {
-    is_by_order: lineside_node::is_by_order,
-    is_by_removal: lineside_member::is_by_removal,
-};
 
 /// `lineside status`.
 #[derive(Debug, Args)]
@@ -136,7 +130,7 @@ impl Status {
         let rows = roster.rows();
         let numbers = roster.status();
         let answering = rows.iter().find(|row| row.node == numbers.answered_by);
-        let diagnostics = roster.diagnostics(INTENDED, now);
+        let diagnostics = roster.diagnostics(now);
         let messages = |is_problem: bool| -> Vec<String> {
             let of_severity = diagnostics.iter().filter(|one| one.is_problem() == is_problem);
             of_severity.map(|one| one.message.clone()).collect()
@@ -307,7 +301,6 @@ mod tests {
     #[test]
     fn a_model_unloaded_on_request_is_only_a_note() {
         let reason = "unloaded on request; load it again to serve it";
-        assert!(lineside_node::is_by_order(reason) && !lineside_node::is_by_order("it is no ONNX model"));
         let mut away = model("defects", ModelState::Unavailable);
         away.reason = Some(reason.to_owned());
         let ready = model("add", ModelState::Ready);

@@ -75,6 +75,7 @@ mod usage;
 pub mod varint;
 mod verdict;
 pub mod versions;
+mod withheld;
 
 pub use activity::*;
 pub use calls::{
@@ -132,3 +133,4 @@ pub use trust::{
 };
 pub use usage::*;
 pub use verdict::{InvalidVerdict, UNSURE_PARAMETER, Verdict};
+pub use withheld::Withheld;

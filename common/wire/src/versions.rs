@@ -6,11 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ContentHash, DesiredResult, DesiredVersion, ModelInfo, ModelName, ModelState, ModelVersion, RolloutInfo,
-    RolloutOrder, RolloutParams, RolloutState, TensorSpec, VersionState,
+    RolloutOrder, RolloutParams, RolloutState, TensorSpec, VersionState, Withheld,
 };
-
-/// The `reason` of a canary that an operator aborted. Members of every release compare this text: see [`explain`].
-pub const ABORTED: &str = "taken back on request: `lineside rollout promote` has it take over";
 
 /// The maximum length of a model's `place`, in bytes. Members exchange it with the desired state.
 pub const PLACE_BYTES_MAX: usize = 1024;
@@ -18,7 +15,11 @@ pub const PLACE_BYTES_MAX: usize = 1024;
 /// Returns a version's `reason` as it is shown to people.
 #[must_use]
 pub fn explain(reason: &str) -> &str {
-    if reason == ABORTED { "failed as a canary: aborted by an operator" } else { reason }
+    if Withheld::parse(reason) == Some(Withheld::Aborted) {
+        "failed as a canary: aborted by an operator"
+    } else {
+        reason
+    }
 }
 
 impl ModelInfo {

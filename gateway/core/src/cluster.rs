@@ -13,7 +13,7 @@ use lineside_balancer::{
     CallError, HeadStart, InferCall, InferReply, LinkReport, Panic, Roster, TextCall, TextStream, Transit,
     TryCounts,
 };
-use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
+use lineside_diagnosis::ClusterDiagnostic;
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest,
     MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, Role, StatisticsParams,
@@ -177,8 +177,7 @@ pub trait Membership {
 
     /// Returns the problems and warnings that `lineside status` lists for these members. `now` is in seconds since 1970.
     fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
-        let intended = IntendedReasons { is_by_order: |_| false, is_by_removal: |_| false };
-        Roster::new(members).diagnostics(intended, now)
+        Roster::new(members).diagnostics(now)
     }
 
     /// Checks whether the cluster can accept new work.

@@ -385,7 +385,7 @@ mod tests {
             call_fault(&error, || Arc::from([known.clone()])).message
         };
         assert_eq!(message("weld is down").matches("weld is down").count(), 1);
-        assert!(message(lineside_wire::versions::ABORTED).ends_with("aborted by an operator"));
+        assert!(message(lineside_wire::Withheld::Aborted.reason()).ends_with("aborted by an operator"));
     }
 
     #[test]

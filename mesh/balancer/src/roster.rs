@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons, diagnose};
+use lineside_diagnosis::{ClusterDiagnostic, diagnose};
 use lineside_wire::{
     ClusterId, ClusterStatus, EngineInfo, LoadReport, MemberRow, MemberState, MembersResult, ModelInfo,
     ModelName, ModelState, ModelVersion, NodeId, Role, RolloutState, Standing,
@@ -106,8 +106,8 @@ impl Roster {
 
     /// Returns the cluster's problems and warnings: see [`diagnose`].
     #[must_use]
-    pub fn diagnostics(&self, intended: IntendedReasons, now: u64) -> Vec<ClusterDiagnostic> {
-        diagnose(&self.list, self.models(), self.ready(), intended, now)
+    pub fn diagnostics(&self, now: u64) -> Vec<ClusterDiagnostic> {
+        diagnose(&self.list, self.models(), self.ready(), now)
     }
 
     /// Checks that at least one node is ready for calls.

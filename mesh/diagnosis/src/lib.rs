@@ -152,15 +152,6 @@ pub struct ClusterDiagnostic {
     pub message: String,
 }
 
-/// Predicates that recognise why a version is intentionally not served. Higher crates own the wording of the reasons.
-#[derive(Clone, Copy, Debug)]
-pub struct IntendedReasons {
-    /// Returns whether an operator unloaded the version, or has not loaded it yet.
-    pub is_by_order: fn(&str) -> bool,
-    /// Returns whether an operator removed the version.
-    pub is_by_removal: fn(&str) -> bool,
-}
-
 impl ClusterDiagnostic {
     /// Creates a problem that concerns no particular member or model.
     #[must_use]
@@ -198,7 +189,6 @@ pub fn diagnose(
     list: &MembersResult,
     all_models: &[ModelInfo],
     readiness: Result<(), String>,
-    intended: IntendedReasons,
     now: u64,
 ) -> Vec<ClusterDiagnostic> {
     let rows = list.members.as_slice();
@@ -207,8 +197,8 @@ pub fn diagnose(
     found.extend(trust::no_ca_host(rows));
     found.extend(member_reports(rows));
     found.extend(trust::clock_skew(rows, list.answered_by));
-    found.extend(all_models.iter().filter_map(|model| models::unserved(model, intended)));
-    found.extend(rows.iter().flat_map(|row| models::replicas(rows, row, all_models, intended)));
+    found.extend(all_models.iter().filter_map(|model| models::unserved(model)));
+    found.extend(rows.iter().flat_map(|row| models::replicas(rows, row, all_models)));
     found.extend(readiness.err().map(|reason| ClusterDiagnostic::problem(subject::NODES, reason)));
     found.extend(rows.iter().filter_map(|row| cordon(rows, row)));
     found.extend(all_models.iter().filter_map(models::crash));

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use lineside_wire::{ExecutionInfo, MemberRow, ModelInfo, ModelState, Standing, versions::explain};
 
-use super::{ClusterDiagnostic, IntendedReasons, alive, label, name_list, subject};
+use super::{ClusterDiagnostic, alive, label, name_list, subject};
 
 /// Reports a version that no node serves.
-pub(super) fn unserved(model: &ModelInfo, intended: IntendedReasons) -> Option<ClusterDiagnostic> {
+pub(super) fn unserved(model: &ModelInfo) -> Option<ClusterDiagnostic> {
     if model.state == ModelState::Ready || is_on_demand(model) {
         return None;
     }
     let reason = model.reason.as_deref().map_or(model.state.as_str(), explain);
     let message = format!("no node serves {} version {}: {reason}", model.name, model.version);
-    let diagnostic = if is_unloaded_by_operator(model, intended) {
+    let diagnostic = if is_unloaded_by_operator(model) {
         ClusterDiagnostic::warning(subject::UNLOADED, message)
     } else {
         ClusterDiagnostic::problem(subject_of(model, subject::UNSERVED), message)
@@ -26,7 +26,6 @@ pub(super) fn replicas(
     rows: &[MemberRow],
     row: &MemberRow,
     all_models: &[ModelInfo],
-    intended: IntendedReasons,
 ) -> Vec<ClusterDiagnostic> {
     let is_present = row.state.parse().is_ok_and(Standing::is_present);
     let Some(member) = row.member.as_ref().filter(|member| is_present && !member.draining) else {
@@ -41,16 +40,13 @@ pub(super) fn replicas(
         let ModelInfo { name: model, version, .. } = replica;
         let is_isolated = replica.engine.as_ref().is_some_and(|engine| engine.isolation.is_some());
         let message = match (replica.state, replica.reason.as_deref()) {
-            (_, Some(reason)) if (intended.is_by_removal)(reason) => return None,
+            _ if replica.has_removed_file() => return None,
             // The reason of an isolated model only explains why it has its own process.
             (ModelState::Ready, _) if is_isolated => return None,
             (ModelState::Ready, reason) => {
                 format!("{name} serves {model} version {version}, but {}", reason?)
             }
-            _ if is_on_demand(replica)
-                || is_unloaded_by_operator(replica, intended)
-                || !is_served(replica) =>
-            {
+            _ if is_on_demand(replica) || is_unloaded_by_operator(replica) || !is_served(replica) => {
                 return None;
             }
             (state, reason) => {
@@ -159,8 +155,8 @@ const fn subject_of(model: &ModelInfo, persistent: &'static str) -> &'static str
     }
 }
 
-fn is_unloaded_by_operator(model: &ModelInfo, intended: IntendedReasons) -> bool {
-    model.state == ModelState::Unavailable && model.reason.as_deref().is_some_and(intended.is_by_order)
+fn is_unloaded_by_operator(model: &ModelInfo) -> bool {
+    model.state == ModelState::Unavailable && model.withheld().is_some()
 }
 
 /// Returns whether the version loads on demand, and therefore does not count as missing.

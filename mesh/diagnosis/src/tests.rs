@@ -16,9 +16,8 @@ fn reporting(name: &str, severity: Severity, about: &str, message: &str) -> Memb
 }
 
 fn diagnostics(rows: Vec<MemberRow>) -> Vec<(Severity, String)> {
-    let intended = IntendedReasons { is_by_order: |_| false, is_by_removal: |_| false };
     let roster = Roster::new(list(rows));
-    let found = diagnose(&roster.members(&BTreeMap::new()), roster.models(), roster.ready(), intended, 0);
+    let found = diagnose(&roster.members(&BTreeMap::new()), roster.models(), roster.ready(), 0);
     found.into_iter().map(|one| (one.severity, one.message)).collect()
 }
 

@@ -72,7 +72,7 @@ pub use listing::{
     rejected_entry::RejectedEntry,
 };
 pub use local::{LocalVersion, place_of, received_path, received_steps};
-pub use replicas::{ClusterModels, REMOVED, Replica, VersionFiles, WITHDRAWN, WithheldVersion};
+pub use replicas::{ClusterModels, Replica, VersionFiles, WithheldVersion};
 pub use signature::Signature;
 pub use stamps::Stamps;
 pub use truncate::clipped;

@@ -28,12 +28,6 @@ use crate::{
     settings::{Source, TaskSchema},
 };
 
-/// Part of the reason why a version of the repository does not serve after `lineside models rm`.
-pub const REMOVED: &str = "was removed from the cluster, and this file was put here by a person";
-
-/// The reason that is listed for a withdrawn version until it is unloaded.
-pub const WITHDRAWN: &str = "withdrawn by the cluster: `lineside models history` lists the versions";
-
 /// The versions that the cluster adds to a node's repository, and those that it withholds from serving.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterModels {

@@ -2,31 +2,19 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lineside_node_repository::{VersionId, WITHDRAWN, clipped};
+use lineside_node_repository::{VersionId, clipped};
 use lineside_node_runtime::backend::{MESSAGE_CHARS_MAX, guarded};
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, Fault, FaultCode, ModelInfo, ModelName, ModelParams, ModelState, ModelVersion,
-    ModelsResult, PayloadBuilder, shorten_models,
+    ModelsResult, PayloadBuilder, Withheld, shorten_models,
 };
 use tracing::{debug, info, warn};
 
-use super::{Command, Loader, listing::NOT_REQUESTED};
-use crate::{reload::KnownVersion, rollout::ABORTED};
+use super::{Command, Loader};
+use crate::reload::KnownVersion;
 
 /// How long an unload waits for the version's calls to drain. After this timeout, the memory is freed later.
 const UNLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
-
-const UNLOADED: &str = "unloaded on request; load it again to serve it";
-
-/// Returns whether `reason` means that a model is out of service intentionally, by an operator or the node's settings.
-///
-/// A reason that another release words differently counts as a failure.
-#[must_use]
-pub fn is_by_order(reason: &str) -> bool {
-    // Several reasons are joined by semicolons, and another one may be a failure.
-    let is_removed = reason.contains(lineside_node_repository::REMOVED) && !reason.contains("; ");
-    is_removed || [NOT_REQUESTED, UNLOADED, WITHDRAWN, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
-}
 
 impl Loader {
     pub(super) fn execute(&mut self, command: Command) {
@@ -117,7 +105,11 @@ impl Loader {
             *known = KnownVersion { unloaded, ..KnownVersion::default() };
             let Some(model) = self.context.loaded_models.set_inactive(&id, ModelState::Unloading, None)
             else {
-                self.context.loaded_models.set_inactive(&id, ModelState::Unavailable, Some(UNLOADED));
+                self.context.loaded_models.set_inactive(
+                    &id,
+                    ModelState::Unavailable,
+                    Some(Withheld::Unloaded.reason()),
+                );
                 continue;
             };
             let ended = model.ended();
@@ -127,7 +119,11 @@ impl Loader {
                 warn!(model = %id.name, version = %id.version, "calls are still running on an unloaded \
                     model");
             }
-            self.context.loaded_models.set_inactive(&id, ModelState::Unavailable, Some(UNLOADED));
+            self.context.loaded_models.set_inactive(
+                &id,
+                ModelState::Unavailable,
+                Some(Withheld::Unloaded.reason()),
+            );
             self.context.loaded_models.withdraw_files(&id);
             info!(model = %id.name, version = %id.version, "unloaded");
         }

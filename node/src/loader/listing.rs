@@ -6,7 +6,7 @@ use lineside_node_repository as repository;
 use lineside_node_repository::{
     Scan, Stamps, VERSIONS_MAX, VersionId, foreign::is_gguf, gguf, policy::words,
 };
-use lineside_wire::{ModelName, ModelState, ModelVersion};
+use lineside_wire::{ModelName, ModelState, ModelVersion, Withheld};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -14,7 +14,6 @@ use super::{Loader, open_files};
 use crate::{loaded_models::IdleVersions, reload::KnownVersion};
 
 pub(super) const ON_DEMAND: &str = "loads at the first request";
-pub(super) const NOT_REQUESTED: &str = "not loaded: this node loads models on request only (node.control)";
 
 /// The reason listed for a model whose files may still be being copied.
 const JUST_ADDED: &str = "its files were just added: it is loaded once they stop changing";
@@ -146,7 +145,11 @@ impl Loader {
                     };
                     loaded_models.set_inactive_with(&id, ModelState::Unavailable, Some(&reason), true);
                 }
-                _ => drop(loaded_models.set_inactive(&id, ModelState::Unavailable, Some(NOT_REQUESTED))),
+                _ => drop(loaded_models.set_inactive(
+                    &id,
+                    ModelState::Unavailable,
+                    Some(Withheld::NotRequested.reason()),
+                )),
             }
         }
         let known = self.known.entry(name.clone()).or_default();

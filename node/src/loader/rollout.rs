@@ -7,13 +7,13 @@ use lineside_node_repository::{
     digest::Sha256,
     settings::{Settings, Versions},
 };
-use lineside_wire::{ModelName, ModelState, ModelVersion, RolloutState};
+use lineside_wire::{ModelName, ModelState, ModelVersion, RolloutState, Withheld};
 
-use super::{Loader, LoaderContext, is_by_order};
+use super::{Loader, LoaderContext};
 use crate::{
     model::Model,
     reload::LoadTrigger,
-    rollout::{ABORTED, KnownRollout, NewRollout, Rollouts, verdicts::VerdictLabels},
+    rollout::{KnownRollout, NewRollout, Rollouts, verdicts::VerdictLabels},
 };
 
 /// The most skipped versions that one load marks as superseded. No lower version is ever a fallback.
@@ -276,8 +276,8 @@ impl Loader {
             match loaded_models.get(&name, Some(version)) {
                 _ if !old => rollouts.promote_without_baseline(&running.id),
                 Ok(info) => {
-                    let fault = info.reason.filter(|reason| !is_by_order(reason));
-                    running.stopped(fault.unwrap_or_else(|| ABORTED.to_owned()));
+                    let fault = info.reason.filter(|reason| Withheld::parse(reason).is_none());
+                    running.stopped(fault.unwrap_or_else(|| Withheld::Aborted.reason().to_owned()));
                 }
                 // The canary's files were removed.
                 Err(_) => rollouts.forget(&running.id),

@@ -3,12 +3,12 @@
 use lineside_node_repository::VersionId;
 use lineside_wire::{
     Fault, FaultCode, ModelVersion, RolloutInfo, RolloutOrder, RolloutResult, RolloutState, RolloutStatus,
-    versions::RolloutRequest,
+    Withheld, versions::RolloutRequest,
 };
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{ABORTED, KnownRollout, Rollouts};
+use super::{KnownRollout, Rollouts};
 use crate::statistics::now_ms;
 
 impl Rollouts {
@@ -59,7 +59,7 @@ impl Rollouts {
                 return Err(no_canary(&format!(": version {version} is already promoted")));
             }
             (RolloutOrder::Promote, _) => (RolloutState::Proved, None),
-            (RolloutOrder::Abort, _) => (RolloutState::Back, Some(ABORTED.to_owned())),
+            (RolloutOrder::Abort, _) => (RolloutState::Back, Some(Withheld::Aborted.reason().to_owned())),
         };
         if own.info.state != state {
             let at_ms = now_ms().max(own.info.at_ms.saturating_add(1));

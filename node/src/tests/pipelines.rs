@@ -199,7 +199,10 @@ async fn explicit_control_loads_the_steps_with_the_pipeline_and_follows_orders()
     fixture.send(request()).await.unwrap();
     fixture.unload("weld").await.unwrap();
     let reason = fixture.state("chain", 1).reason.unwrap();
-    assert!(reason.contains("unloaded on request") && !crate::is_by_order(&reason), "{reason}");
+    assert!(
+        reason.contains("unloaded on request") && lineside_wire::Withheld::parse(&reason).is_none(),
+        "{reason}"
+    );
     fixture.load("weld").await.unwrap();
     fixture.send(request()).await.unwrap();
 }

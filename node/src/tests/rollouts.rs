@@ -216,7 +216,7 @@ async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
     eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
     rollout_command(&fixture, Some(RolloutOrder::Abort)).await;
     eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
-    assert!(crate::is_by_order(&fixture.state("press", 2).reason.unwrap()));
+    assert!(fixture.state("press", 2).withheld().is_some());
     stop_node(fixture, &workshop).await;
 
     workshop.put("press/model.toml", "");

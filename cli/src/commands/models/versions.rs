@@ -7,7 +7,7 @@ use clap::Args;
 use lineside_client::{Client, Standing};
 use lineside_member::{PairChange, await_withdrawal, push_targets};
 use lineside_mesh::Destination;
-use lineside_node::{Capabilities, is_by_order};
+use lineside_node::Capabilities;
 use lineside_wire::{
     DesiredModel, DesiredParams, DesiredResult, MemberRow, ModelAction, ModelInfo, ModelName, ModelState,
     ModelVersion, RemoveParams, RemoveResult, RollbackParams, RollbackResult, method, versions::explain,
@@ -305,7 +305,7 @@ fn is_unloadable(rows: &[MemberRow], name: &ModelName, version: ModelVersion) ->
     let mut own = listed(rows, name).map(|(_, own)| own).filter(|own| own.version == version).peekable();
     own.peek().is_some()
         && own.all(|own| {
-            let awaits_load = own.is_stable() && own.reason.as_deref().is_some_and(is_by_order);
+            let awaits_load = own.is_stable() && own.withheld().is_some();
             own.state == ModelState::Unavailable && !own.takes_requests() && !awaits_load
         })
 }

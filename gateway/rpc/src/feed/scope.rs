@@ -20,7 +20,6 @@ pub(super) fn diagnostics(all: &[ClusterDiagnostic], sees: impl Fn(&str) -> bool
 #[cfg(test)]
 mod tests {
     use lineside_balancer::Roster;
-    use lineside_diagnosis::IntendedReasons;
     use lineside_wire::{
         Diagnostic, ModelState, Severity,
         testing::{list, model, row},
@@ -39,8 +38,7 @@ mod tests {
             member.diagnostics.push(Diagnostic { severity: Severity::Warning, about, model, message });
         }
         let list = list(vec![press]);
-        let intended = IntendedReasons { is_by_order: |_| false, is_by_removal: |_| false };
-        let all = Roster::new(list).diagnostics(intended, 0);
+        let all = Roster::new(list).diagnostics(0);
         let sees = |model: &str| model == "weld";
         let feed = serde_json::to_string(&diagnostics(&all, sees)).unwrap();
         assert!(!feed.contains("secret"), "{feed}");

@@ -7,17 +7,15 @@ use std::{
 
 use lineside_balancer::Roster;
 use lineside_distribution::DesiredState;
-use lineside_node::{REMOVED, is_by_order};
 use lineside_wire::{
     DesiredModel, MemberRow, ModelAction, ModelInfo, ModelName, ModelState, ModelVersion, Standing,
-    VersionState,
+    VersionState, Withheld,
 };
 
 /// Drops the removed versions that nodes still list: an absent node's, and the notice of a file in a repository.
 pub(super) fn without_removed(roster: Arc<Roster>, desired: &DesiredState) -> Arc<Roster> {
     let is_removed = |is_present: bool, model: &ModelInfo| {
-        let is_notice = |reason: &str| reason.contains(REMOVED) && is_by_order(reason);
-        (model.state == ModelState::Unavailable && model.reason.as_deref().is_some_and(is_notice))
+        (model.state == ModelState::Unavailable && model.withheld() == Some(Withheld::Removed))
             || (!is_present && desired.state(&model.name, model.version) != VersionState::Active)
     };
     if !roster.rows().iter().any(|row| listed(row).any(|model| is_removed(is_present(row), model))) {

@@ -14,9 +14,7 @@ use lineside_distribution::{
     Plan, Store, StoredCopy, Wanted, plan,
 };
 use lineside_member_config::Config;
-use lineside_node::{
-    ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles, VersionId,
-};
+use lineside_node::{ClusterModels, ModelUsage, Replica, RepositoryVersion, VersionFiles, VersionId};
 use lineside_wire::time::since_epoch;
 use lineside_wire::{
     COPIES_MAX, ContentHash, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId,
@@ -39,12 +37,6 @@ use crate::data_dir::state_directory;
 const HASH_BYTES_PER_PASS: u64 = 64 << 20;
 
 pub(super) type VersionKey = (ModelName, ModelVersion);
-
-/// Whether `reason` means that a version was removed deliberately, rather than that it failed.
-#[must_use]
-pub fn is_by_removal(reason: &str) -> bool {
-    reason.contains(REMOVED)
-}
 
 /// The inputs of one reconciliation pass.
 pub(crate) struct Situation {

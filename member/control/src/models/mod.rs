@@ -32,7 +32,7 @@ mod withdrawals;
 
 use lineside_member_config::Config;
 
-pub use catalog::{Catalog, is_by_removal};
+pub use catalog::Catalog;
 pub use desired::{Desired, Peers, await_withdrawal};
 pub use driver::{ModelSharing, SharingProblem, on_thread};
 pub use inherit::Inheritance;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lineside_balancer::Roster;
 use lineside_distribution::{KnownVersion, RepositoryFile};
-use lineside_node::{REMOVED, RepositoryVersion, WithheldVersion};
+use lineside_node::{RepositoryVersion, WithheldVersion};
 use lineside_wire::{
     COPIES_MAX, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId, RolloutState, Standing, VersionState,
+    Withheld,
 };
 
 use super::{Catalog, catalog::VersionKey};
@@ -103,20 +104,25 @@ impl Catalog {
         };
         let legacy: BTreeSet<_> =
             self.known.versions.iter().filter(is_legacy).map(|known| (&known.name, known.version)).collect();
-        let mut explained = BTreeSet::new();
-        let withheld = self.versions.iter().rev().filter_map(|RepositoryVersion { name, version, .. }| {
-            let state = files.withheld(desired, name, *version);
-            let is_removed = state.map_or(legacy.contains(&(name, *version)), |state| state == VersionState::Removed);
-            // Once for each model: its versions share one line in the list of models.
-            let reason = (is_removed && explained.insert(name)).then(|| {
+        let (mut explained, removed) = (BTreeSet::new(), Withheld::Removed.reason());
+        let withheld =
+            self.versions.iter().rev().filter_map(|RepositoryVersion { name, version, .. }| {
+                let state = files.withheld(desired, name, *version);
+                let is_removed =
+                    state.map_or(legacy.contains(&(name, *version)), |state| state == VersionState::Removed);
+                // Once for each model: its versions share one line in the list of models.
+                let reason = (is_removed && explained.insert(name)).then(|| {
                 format!(
-                    "{name} version {version} {REMOVED}: delete it, or bring it back with `lineside models restore {name} \
-                     --version {version}`"
-                )
+                        "{name} version {version} {removed}: delete it, or bring it back with `lineside models \
+                         restore {name} --version {version}`"
+                    )
             });
-            let is_withheld = is_removed || state.is_some() || self.is_misplaced(name, *version) || waiting.contains(&(name.clone(), *version));
-            is_withheld.then(|| WithheldVersion { name: name.clone(), version: *version, reason })
-        });
+                let is_withheld = is_removed
+                    || state.is_some()
+                    || self.is_misplaced(name, *version)
+                    || waiting.contains(&(name.clone(), *version));
+                is_withheld.then(|| WithheldVersion { name: name.clone(), version: *version, reason })
+            });
         withheld.collect()
     }
 }

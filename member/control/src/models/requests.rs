@@ -8,7 +8,7 @@ use std::{
 
 use lineside_balancer::Roster;
 use lineside_distribution::{Author, Commands, Inventory, ListedMember, Manifest, StoreError, is_removed};
-use lineside_node::{Capabilities, is_by_order};
+use lineside_node::Capabilities;
 use lineside_wire::{
     Fault, FaultCode, MemberState, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelState, ModelVersion,
     OfferParams, OfferResult, RemoveResult, RollbackParams, RollbackResult, RolloutState, Standing,
@@ -371,7 +371,7 @@ fn broken_versions(roster: &Roster, name: &ModelName, skips_unproven: bool) -> B
             && model.state == ModelState::Unavailable
             && !model.takes_requests()
             && model.rollout_state() != Some(RolloutState::Back)
-            && !model.reason.as_deref().is_some_and(is_by_order)
+            && model.withheld().is_none()
     };
     let may_load = |member: &MemberState, version: ModelVersion| {
         let has_files = member.shared.as_deref().is_some_and(|shared| {

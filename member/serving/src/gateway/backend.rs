@@ -12,10 +12,9 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_balancer::{
-    CallError, HeadStart, InferCall, InferReply, LinkReport, Panic, Pool, Roster, TextCall, TextStream,
-    Transit, TryCounts,
+    CallError, HeadStart, InferCall, InferReply, LinkReport, Panic, Pool, TextCall, TextStream, Transit,
+    TryCounts,
 };
-use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_gateway::{
     Administration, Change, Check, GatewayLoad, InferenceBackend, Invitation, JobBackend, LogControl,
     Membership, MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
@@ -185,14 +184,6 @@ impl Membership for ClusterBackend {
 
     fn status(&self) -> ClusterStatus {
         self.cluster_state.roster().status()
-    }
-
-    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
-        let intended = IntendedReasons {
-            is_by_order: lineside_node::is_by_order,
-            is_by_removal: lineside_member_control::models::is_by_removal,
-        };
-        Roster::new(members).diagnostics(intended, now)
     }
 
     fn ready(&self) -> Result<(), String> {

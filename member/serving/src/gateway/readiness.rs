@@ -81,7 +81,7 @@ fn nodes_and_models(roster: &Roster, local: &LocalMember) -> (Result<(), String>
 /// were unloaded on request or load on demand do not count as failed, and an empty repository passes.
 fn any_model_usable(roster: &Roster) -> Result<(), String> {
     let has_failed = |model: &&ModelInfo| {
-        let by_order = model.reason.as_deref().is_some_and(lineside_node::is_by_order);
+        let by_order = model.withheld().is_some();
         let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
         model.state == ModelState::Unavailable && !by_order && !on_demand
     };
