@@ -494,12 +494,7 @@ impl Rollouts {
             if known.info.state == RolloutState::Back && listed.withheld() == Some(Withheld::Withdrawn) {
                 listed.reason = Some(rollback_reason(&id, &known.info));
             }
-            let engine = listed.engine.get_or_insert_default();
-            engine.rollout = Some(known.info.clone());
-            // Gossip's frozen hash covers the finding but not the rollout, and a promotion may change nothing else.
-            if known.info.state == RolloutState::Running {
-                engine.finding.push_str("; it runs as a canary");
-            }
+            listed.engine.get_or_insert_default().set_rollout(known.info.clone());
         }
     }
 }

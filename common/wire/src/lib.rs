@@ -43,6 +43,7 @@ pub mod line;
 mod lists;
 mod message;
 pub mod method;
+mod notice;
 mod part;
 mod payload;
 pub mod prediction;

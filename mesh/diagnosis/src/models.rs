@@ -78,8 +78,7 @@ pub(super) fn crash(model: &ModelInfo) -> Option<ClusterDiagnostic> {
 pub(super) fn without_snapshot(rows: &[MemberRow]) -> impl Iterator<Item = ClusterDiagnostic> {
     alive(rows).flat_map(move |(row, member)| {
         member.models.iter().filter(|model| model.state == ModelState::Ready).filter_map(move |model| {
-            let mut warnings = model.engine.as_ref()?.warnings.iter();
-            let warning = warnings.find(|warning| warning.starts_with("it serves without a snapshot"))?;
+            let warning = model.engine.as_ref()?.missing_snapshot()?;
             let message =
                 format!("{}: {} version {}: {warning}", label(rows, row), model.name, model.version);
             Some(
@@ -106,8 +105,7 @@ pub(super) fn ambiguous_labels(model: &ModelInfo) -> Option<ClusterDiagnostic> {
 /// Reports the settings that a model needs before it can pass a part.
 pub(super) fn withheld_verdicts(model: &ModelInfo) -> impl Iterator<Item = ClusterDiagnostic> {
     let ModelInfo { name, version, engine, .. } = model;
-    let warnings = engine.iter().flat_map(|engine| &engine.warnings);
-    warnings.filter(|warning| warning.starts_with(lineside_wire::doubt::NO_OK)).map(move |warning| {
+    engine.iter().flat_map(|engine| engine.withheld_verdicts()).map(move |warning| {
         let message = format!("{name} version {version}: {warning}");
         ClusterDiagnostic::warning(subject::VERDICT, message).with_model(name)
     })

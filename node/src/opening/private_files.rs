@@ -15,9 +15,6 @@ use lineside_node_runtime::snapshot::Snapshot;
 use super::{ModelOpener, ScannedVersion};
 use crate::model::ReadyVersion;
 
-/// The start of the warning about a version whose sessions use the user's own files. `status` looks for it.
-const NO_SNAPSHOT: &str = "it serves without a snapshot";
-
 impl ModelOpener {
     /// Opens an ONNX or GGUF model, and adds the files that it reads to `sources`.
     pub(super) fn open_privately(
@@ -77,11 +74,6 @@ impl ModelOpener {
 }
 
 fn with_warning(mut ready: ReadyVersion, reason: &str) -> ReadyVersion {
-    ready.info.warnings.push(format!(
-        "{NO_SNAPSHOT}, so overwriting its files can crash the node or give wrong results: make room in \
-         node.model_cache, and load the model again ({reason})"
-    ));
-    // Gossip announces a changed finding, but not a changed warning.
-    ready.info.finding.extend(["; ", NO_SNAPSHOT]);
+    ready.info.warn_of_missing_snapshot(reason);
     ready
 }
