@@ -135,6 +135,13 @@ impl InferRequest {
         self
     }
 
+    /// Has a member pass the call to its gateway, which it otherwise does not for a caller with a member's identity.
+    #[doc(hidden)]
+    pub fn via_gateway(mut self) -> Self {
+        self.context.mark = Some(lineside_wire::CallMark::ViaGateway);
+        self
+    }
+
     /// Sets a key by which a node may deduplicate calls. Nodes of this release ignore it.
     pub fn idempotency_key(mut self, key: &str) -> Self {
         self.context.idempotency_key = Some(key.to_owned());

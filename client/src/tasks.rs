@@ -6,7 +6,7 @@ mod predict;
 mod rerank;
 
 use bytes::Bytes;
-use lineside_wire::{CallContext, Task};
+use lineside_wire::Task;
 
 pub use self::{
     embed::{EmbedRequest, Embeddings},
@@ -43,7 +43,7 @@ fn task_request(client: &Client, model: &str) -> InferRequest {
     let request = client.infer(model);
     if client.credentials().identity().role().is_member() {
         // With a member's identity, the call would go straight to a node and bypass the model's route.
-        return request.affinity(CallContext::VIA_GATEWAY);
+        return request.via_gateway();
     }
     request
 }

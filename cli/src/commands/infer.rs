@@ -10,8 +10,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 use lineside_client::{Answer, CallError, Roster};
 use lineside_wire::{
-    CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, duration, method,
-    versions::explain,
+    Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, duration, method, versions::explain,
 };
 use tokio::time::Instant;
 
@@ -112,7 +111,7 @@ impl InferArgs {
             };
             let mut request = client.infer(&model).deadline(deadline);
             if has_route {
-                request = request.affinity(CallContext::VIA_GATEWAY);
+                request = request.via_gateway();
             }
             if let Some(ModelVersion(version)) = version {
                 request = request.version(version);

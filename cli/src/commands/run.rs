@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use lineside_client::{CallError, ChatMessage, Client, TextRequest};
-use lineside_wire::{CallContext, GeneratedEnd, ModelInfo, ModelState, ModelVersion};
+use lineside_wire::{GeneratedEnd, ModelInfo, ModelState, ModelVersion};
 use serde::Serialize;
 use tokio::{
     sync::mpsc,
@@ -190,7 +190,7 @@ impl Generation {
     fn request(&self, client: &Client, messages: &[ChatMessage]) -> TextRequest {
         let mut request = client.generate(&self.model);
         if self.has_route {
-            request = request.affinity(CallContext::VIA_GATEWAY);
+            request = request.via_gateway();
         }
         if self.raw {
             request = request.prompt(messages.last().map_or("", |message| &message.content));

@@ -119,7 +119,7 @@ fn is_gateway(row: &MemberRow) -> bool {
 }
 
 /// Returns whether a gateway has a route for this model. A command on a member's machine uses that member's identity,
-/// so its calls go straight to a node unless they are marked with [`lineside_wire::CallContext::VIA_GATEWAY`].
+/// so its calls go straight to a node unless they are marked with [`lineside_wire::CallMark::ViaGateway`].
 pub(super) async fn has_route(client: &Client, model: &str) -> bool {
     let report: Result<UpstreamReport, _> = client.ask(method::UPSTREAMS_LIST, &Empty {}).await;
     report.is_ok_and(|report| report.routes.iter().any(|route| route.model.as_str() == model))

@@ -19,6 +19,7 @@ mod activity;
 mod address;
 mod aliases;
 pub mod backoff;
+mod call_context;
 mod calls;
 pub mod chunks;
 mod copies;
@@ -39,8 +40,8 @@ mod image_format;
 mod jobs;
 mod key_limit;
 mod keys;
-pub mod line;
 mod lists;
+mod membership;
 mod message;
 pub mod method;
 mod notice;
@@ -79,10 +80,10 @@ pub mod versions;
 mod withheld;
 
 pub use activity::*;
+pub use call_context::{CallContext, CallMark};
 pub use calls::{
-    CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadCounts,
-    LoadReport, MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult, ModelInfo, ModelParams,
-    ModelState, ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec,
+    CancelParams, Empty, Health, InferParams, InferResult, LoadReport, ModelInfo, ModelParams, ModelState,
+    ModelsResult, Parameter, Parameters, RunReport, TensorHeader, TensorSpec,
 };
 pub use copies::*;
 #[doc(hidden)]
@@ -101,6 +102,10 @@ pub use keys::{
     API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
 };
 pub use lists::{ANSWER_LIST_BYTES_MAX, REQUEST_LIST_BYTES_MAX, shorten_members, shorten_models};
+pub use membership::{
+    ClusterStatus, Greeting, LoadCounts, MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult,
+    PROTOCOL_VERSION,
+};
 pub use message::{
     BATCH_ENTRIES_MAX, EncodedFrame, InvalidMessage, Message, check_document, decode_part, shared_part,
 };

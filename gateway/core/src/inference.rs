@@ -26,7 +26,7 @@ mod tokenize;
 use std::{sync::Arc, time::Duration};
 
 use lineside_balancer::{InferCall, Transit};
-use lineside_wire::{CallContext, Fault, InferParams, ModelName, PayloadBuilder};
+use lineside_wire::{CallContext, CallMark, Fault, InferParams, ModelName, PayloadBuilder};
 use tokio::time::Instant;
 
 use crate::{
@@ -245,11 +245,9 @@ impl<'a> Inference<'a> {
     /// Takes the context out of the envelope. `affinity` is the body's.
     fn context(&mut self, affinity: Option<String>) -> CallContext {
         let mut context = std::mem::take(&mut self.envelope.context);
-        // Drop the reserved keys: one would send the call from the node back to a gateway, and the other would give it
-        // line priority.
-        let affinity = affinity
-            .or(context.affinity)
-            .filter(|key| key != CallContext::VIA_GATEWAY && key != CallContext::LINE);
+        // One mark would send the call from the node back to a gateway, and the other would give it line priority.
+        context.mark = None;
+        let affinity = affinity.or(context.affinity);
         context.affinity = self.gateway.shared.auth.affinity(self.caller, affinity);
         context
     }
@@ -277,9 +275,7 @@ impl<'a> Inference<'a> {
         params.line =
             self.envelope.is_line || self.shared().capacity.is_line(self.live(params.model.as_str()));
         params.client = if params.line { 0 } else { self.transit.client() };
-        if params.line {
-            context.affinity = Some(CallContext::LINE.to_owned());
-        }
+        context.mark = params.line.then_some(CallMark::Line);
         if priority != 0 {
             context.priority = priority;
         }

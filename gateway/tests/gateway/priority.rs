@@ -9,7 +9,7 @@ use bytes::Bytes;
 use lineside_gateway::{GatewayConfig, GatewayRpc, Services, Shared};
 use lineside_mesh::Outbound;
 use lineside_testing::eventually;
-use lineside_wire::{CallContext, Parameters, Role};
+use lineside_wire::{Parameters, Role};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -45,7 +45,7 @@ async fn the_call_of_a_station_is_marked_but_not_that_for_a_heat_map() {
 async fn no_parameter_or_header_marks_a_call() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
-    let parameters = json!({"affinity": CallContext::LINE, "line": true, "priority": 1});
+    let parameters = json!({"affinity": "\0line", "line": true, "priority": 1});
     let headers = [("X-Lineside-Affinity", "line")];
     let request = json!({"inputs": [], "parameters": parameters});
     assert_eq!(caller.post_with(ECHO, &headers, request.to_string()).await.status, 200);
@@ -57,7 +57,7 @@ async fn no_parameter_or_header_marks_a_call() {
     assert!(reply["result"].is_object() && !was_marked(&gate.line), "{reply}");
 
     // An HTTP header cannot contain the mark's zero byte.
-    assert!(http::HeaderValue::from_str(CallContext::LINE).is_err());
+    assert!(http::HeaderValue::from_str("\0line").is_err());
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_mark_that_comes_over_quic_is_dropped() {
     for role in [Role::Client, Role::Admin] {
         let cluster = TestCluster::with(config(), role);
         let Outbound { method, mut context, params, payload } = infer("echo", &[]);
-        context.affinity = Some(CallContext::LINE.to_owned());
+        context.mark = Some(lineside_wire::CallMark::Line);
         cluster
             .call(Outbound {
                 method,

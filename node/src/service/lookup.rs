@@ -15,7 +15,7 @@ impl NodeState {
     pub(crate) fn infer(&self, mut call: Incoming, load_time: Duration) {
         // Any client can set the line priority marker.
         if call.context.is_line() && !call.peer.role.is_member() {
-            call.context.affinity = None;
+            call.context.mark = None;
         }
         // A client that calls a node directly is the same owner as at a gateway.
         if call.context.session.is_some() && !call.peer.role.is_member() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lineside_mesh::Outbound;
 use lineside_node_runtime::line::LineGate;
 use lineside_testing::eventually;
-use lineside_wire::{CallContext, Datatype, FaultCode, Parameter, Role, line::YIELDED_PARAMETER};
+use lineside_wire::{CallMark, Datatype, FaultCode, Parameter, Role};
 use tokio::task::JoinSet;
 
 use super::{
@@ -36,9 +36,9 @@ impl Fixture {
 
     /// Sends a request that must succeed. With `has_member`, its params are those of a gateway that grants line
     /// priority.
-    fn send(&mut self, request: Request, affinity: Option<&str>, has_member: bool) {
+    fn send(&mut self, request: Request, mark: Option<CallMark>, has_member: bool) {
         let (node, mut call) = (Arc::clone(&self.node), request.outbound());
-        call.context.affinity = affinity.map(str::to_owned);
+        call.context.mark = mark;
         self.calls.spawn(async move {
             let reply = if has_member {
                 let Outbound { method, context, params, payload } = call;
@@ -57,7 +57,7 @@ impl Fixture {
     }
 
     fn inspect(&mut self, model: &str) {
-        self.send(request(model, PART), Some(CallContext::LINE), true);
+        self.send(request(model, PART), Some(CallMark::Line), true);
     }
 
     async fn until_queued(&self, count: u32) {
@@ -103,7 +103,11 @@ async fn another_model_pauses_until_the_part_is_done_and_says_so() {
     let mut fixture = Fixture::called_by(Role::Gateway, &workshop).await;
     let node = Arc::clone(&fixture.node);
     let has_yielded = async |input| {
-        node.send(request("texts", input)).await.unwrap().parameters.contains_key(YIELDED_PARAMETER)
+        node.send(request("texts", input))
+            .await
+            .unwrap()
+            .parameters
+            .contains_key(lineside_wire::InferResult::YIELDED)
     };
     assert!(!has_yielded(1).await);
 
@@ -142,8 +146,8 @@ async fn a_paused_request_frees_the_session_that_the_next_step_of_a_part_needs()
 
 #[tokio::test]
 async fn only_a_member_can_ask_for_it() {
-    let line = Some(CallContext::LINE);
-    for (role, affinity, has_member, is_granted) in [
+    let line = Some(CallMark::Line);
+    for (role, mark, has_member, is_granted) in [
         (Role::Gateway, line, true, true),
         (Role::Client, line, true, false),
         (Role::Admin, line, true, false),
@@ -153,11 +157,11 @@ async fn only_a_member_can_ask_for_it() {
         let mut fixture = Fixture::called_by(role, &workshop).await;
         fixture.send(
             request("press", 1).priority(1).parameter("line", Parameter::Bool(true)),
-            affinity,
+            mark,
             has_member,
         );
         until_begun(&workshop, 1).await;
-        assert_eq!(fixture.gate.reserved() > 0, is_granted, "{role} {affinity:?} {has_member}");
+        assert_eq!(fixture.gate.reserved() > 0, is_granted, "{role} {mark:?} {has_member}");
         workshop.release(1);
         fixture.calls.join_all().await;
     }

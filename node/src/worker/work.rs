@@ -7,10 +7,7 @@ use lineside_node_runtime::{
     run_budget::Shortage,
 };
 use lineside_node_tasks::{Run, TaskContext, TaskError};
-use lineside_wire::{
-    Executed, Fault, FaultCode, InferResult, Parameter, RunReport, Tensor, into_payload,
-    line::YIELDED_PARAMETER,
-};
+use lineside_wire::{Executed, Fault, FaultCode, InferResult, Parameter, RunReport, Tensor, into_payload};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -200,7 +197,7 @@ impl Work<'_> {
         }
         let (sent, mut parameters) = response_parts(&outputs, self.resources.execution.as_ref());
         if self.resources.instances.line().was_reserved_since(job.arrived) && !job.permit.is_line() {
-            parameters.insert(YIELDED_PARAMETER.to_owned(), Parameter::Bool(true));
+            parameters.insert(lineside_wire::InferResult::YIELDED.to_owned(), Parameter::Bool(true));
         }
         outputs.truncate(sent.len());
         let (outputs, payload) = into_payload(outputs);

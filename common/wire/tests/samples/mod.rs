@@ -139,6 +139,7 @@ pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
         session: Some("belt-3".into()),
         session_owner: Vec::new(),
         affinity: None,
+        mark: None,
         is_load_optional: false,
     };
     let model = ModelParams { model: "add".parse().unwrap(), version: Some(ModelVersion(1)) };

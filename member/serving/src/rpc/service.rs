@@ -38,9 +38,9 @@ use lineside_member_control::{
 };
 use lineside_mesh::{Incoming, Mesh, Served, Service};
 use lineside_node::NodeService;
+use lineside_wire::CallMark;
 use lineside_wire::{
-    CallContext, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult,
-    decode_part,
+    Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult, decode_part,
     display::excerpt,
     gateway_method, method,
     timing::{self, LINK_PROBE_BYTES, PingParams},
@@ -361,7 +361,7 @@ impl MemberService {
     /// such calls.
     fn needs_routes(&self, call: &Incoming) -> bool {
         let has_routes = || self.gateway.get().is_some_and(|gateway| gateway.shared().routing.has_routes());
-        let is_marked = call.context.affinity.as_deref() == Some(CallContext::VIA_GATEWAY);
+        let is_marked = call.context.mark == Some(CallMark::ViaGateway);
         (is_marked || call.method == method::MODELS_LIST) && has_routes()
     }
 

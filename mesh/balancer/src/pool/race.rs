@@ -24,7 +24,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use lineside_mesh::{CallFailure, Demand, Destination, Outbound, PartialCall, Transfer};
-use lineside_wire::{CallContext, Executed, InferParams, NodeId, line::YIELDED_PARAMETER, method};
+use lineside_wire::{CallContext, Executed, InferParams, NodeId, method};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, debug_span};
 
@@ -341,7 +341,8 @@ impl<'a, T: Transport> Race<'a, T> {
         attempt.settle_link_time(took, &reply.report);
         let Attempt { mut lease, why, .. } = attempt;
         let parameters = &mut reply.result.parameters;
-        lease.has_yielded = !parameters.is_empty() && parameters.remove(YIELDED_PARAMETER).is_some();
+        lease.has_yielded =
+            !parameters.is_empty() && parameters.remove(lineside_wire::InferResult::YIELDED).is_some();
         if let Some(transit) = self.transit {
             transit.set_predictions(lease.predictions);
         }
