@@ -14,27 +14,74 @@ use super::{
     standby::heartbeat::{Heartbeat, Order},
 };
 
-/// The params of `stations.forward`. Without any, the call lists the member's stations.
-#[derive(Default, Deserialize, Serialize)]
-pub(super) struct Forward {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) trigger: Option<TriggerParams>,
-    /// The client of `trigger`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) client: Option<RequestClient>,
-    /// Whether the sender has chosen this member of a pair as the active one.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_chosen: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) image: Option<ImageParams>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) heartbeat: Option<HeartbeatParams>,
-    /// The station and the recipe whose teaching images are counted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) teaching: Option<(String, u16)>,
+/// What a call of `stations.forward` asks for.
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(from = "ForwardParams", into = "ForwardParams")]
+pub(super) enum Forward {
+    /// The member's stations.
+    List,
+    /// An inspection. `is_chosen` is whether the sender has chosen this member of a pair as the active one.
+    Trigger {
+        params: TriggerParams,
+        is_chosen: bool,
+    },
+    Image(ImageParams),
+    Heartbeat(HeartbeatParams),
+    /// The number of a recipe's teaching images.
+    CountImages {
+        station: String,
+        recipe: u16,
+    },
 }
 
-#[derive(Deserialize, Serialize)]
+/// [`Forward`] on the wire.
+#[derive(Default, Deserialize, Serialize)]
+struct ForwardParams {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trigger: Option<TriggerParams>,
+    /// The client of `trigger`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    client: Option<RequestClient>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_chosen: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    image: Option<ImageParams>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    heartbeat: Option<HeartbeatParams>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    teaching: Option<(String, u16)>,
+}
+
+impl From<ForwardParams> for Forward {
+    fn from(params: ForwardParams) -> Self {
+        match params {
+            ForwardParams { trigger: Some(params), client, is_chosen, .. } => {
+                Self::Trigger { params: TriggerParams { client, ..params }, is_chosen }
+            }
+            ForwardParams { image: Some(params), .. } => Self::Image(params),
+            ForwardParams { heartbeat: Some(params), .. } => Self::Heartbeat(params),
+            ForwardParams { teaching: Some((station, recipe)), .. } => Self::CountImages { station, recipe },
+            ForwardParams { .. } => Self::List,
+        }
+    }
+}
+
+impl From<Forward> for ForwardParams {
+    fn from(forward: Forward) -> Self {
+        let none = Self::default();
+        match forward {
+            Forward::List => none,
+            Forward::Trigger { params, is_chosen } => {
+                Self { client: params.client.clone(), trigger: Some(params), is_chosen, ..none }
+            }
+            Forward::Image(params) => Self { image: Some(params), ..none },
+            Forward::Heartbeat(params) => Self { heartbeat: Some(params), ..none },
+            Forward::CountImages { station, recipe } => Self { teaching: Some((station, recipe)), ..none },
+        }
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct HeartbeatParams {
     station: String,
     order: Option<Order>,
@@ -54,15 +101,11 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
     Served::Later(Box::pin(async move {
         let outcome = match decode_part(&call.params) {
             // A gateway without the station's settings does not know that this is a pair.
-            Ok(Forward { trigger: Some(params), client, is_chosen: false, .. })
-                if directory.has_pair(&params.station) =>
-            {
-                directory.trigger(TriggerParams { client, ..params }, &|_| true).await
+            Ok(Forward::Trigger { params, is_chosen: false }) if directory.has_pair(&params.station) => {
+                directory.trigger(params, &|_| true).await
             }
-            Ok(Forward { trigger: Some(params), client, .. }) => {
-                directory.trigger_here(TriggerParams { client, ..params }).await
-            }
-            Ok(Forward { image: Some(params), .. }) => match directory.image_here(&params) {
+            Ok(Forward::Trigger { params, .. }) => directory.trigger_here(params).await,
+            Ok(Forward::Image(params)) => match directory.image_here(&params) {
                 Ok(image) => {
                     let (mut payload, (head, file)) = (PayloadBuilder::new(), image.unzip());
                     payload.push(file.unwrap_or_default());
@@ -72,16 +115,16 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
             },
             // A relay could delay heartbeats, and each member would then mistake the other's old state for the current
             // one.
-            Ok(Forward { heartbeat: Some(_), .. }) if call.is_relayed() => {
+            Ok(Forward::Heartbeat(_)) if call.is_relayed() => {
                 Err(Fault::new(FaultCode::PermissionDenied, "a pair's heartbeats need a direct connection"))
             }
-            Ok(Forward { heartbeat: Some(HeartbeatParams { station, order }), .. }) => {
+            Ok(Forward::Heartbeat(HeartbeatParams { station, order })) => {
                 Ok(json!(directory.heartbeat_here(&station, order)))
             }
-            Ok(Forward { teaching: Some((station, recipe)), .. }) => {
+            Ok(Forward::CountImages { station, recipe }) => {
                 Ok(json!(directory.images_here(station, recipe).await))
             }
-            Ok(Forward { .. }) => Ok(directory.rows_here().into()),
+            Ok(Forward::List) => Ok(directory.rows_here().into()),
             Err(fault) => Err(fault),
         };
         match outcome {
@@ -103,8 +146,8 @@ impl Directory {
         station: &str,
         order: Option<Order>,
     ) -> Option<Heartbeat> {
-        let heartbeat = Some(HeartbeatParams { station: station.to_owned(), order });
-        let call = Outbound::new(roles::STATIONS_FORWARD, Forward { heartbeat, ..Forward::default() });
+        let heartbeat = Forward::Heartbeat(HeartbeatParams { station: station.to_owned(), order });
+        let call = Outbound::new(roles::STATIONS_FORWARD, heartbeat);
         serde_json::from_slice(&self.mesh.call_direct(to, call).await.ok()?.payload).ok()
     }
 }

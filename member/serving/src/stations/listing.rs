@@ -76,7 +76,7 @@ impl Directory {
 
     /// Returns the stations that run on another member, or `None` if it does not respond.
     pub(super) async fn rows_at(&self, to: Destination) -> Option<Vec<Row>> {
-        let call = Outbound::new(roles::STATIONS_FORWARD, Forward::default());
+        let call = Outbound::new(roles::STATIONS_FORWARD, Forward::List);
         let reply = timeout(LIST_TIMEOUT, self.mesh.call(to, call)).await.ok()?.ok()?;
         serde_json::from_slice(&reply.payload).ok()
     }

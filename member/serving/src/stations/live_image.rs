@@ -35,8 +35,7 @@ impl Directory {
         params: ImageParams,
     ) -> Result<Option<(ImageHead, Bytes)>, Fault> {
         let station = params.station.clone();
-        let call =
-            Outbound::new(roles::STATIONS_FORWARD, Forward { image: Some(params), ..Forward::default() });
+        let call = Outbound::new(roles::STATIONS_FORWARD, Forward::Image(params));
         match timeout(IMAGE_TIMEOUT, self.mesh.call(to, call)).await {
             Ok(Ok(reply)) => match decode_part(&reply.result) {
                 Ok(ForwardedImage { head, .. }) => Ok(head.map(|head| (head, reply.payload))),

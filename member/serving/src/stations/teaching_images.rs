@@ -27,7 +27,7 @@ impl Directory {
         let (config, roster) = (self.config(), self.cluster_state.roster());
         let others = fan_out::other_gateways(roster.rows(), self.local.state().node);
         let calls = Vec::from_iter(others.iter().map(|other| {
-            let forward = Forward { teaching: Some((of.station.clone(), of.recipe)), ..Forward::default() };
+            let forward = Forward::CountImages { station: of.station.clone(), recipe: of.recipe };
             timeout(TIMEOUT, self.mesh.call(other.to, Outbound::new(roles::STATIONS_FORWARD, forward)))
         }));
         let members = config.stations.iter().filter(|it| it.name == of.station).flat_map(|it| it.members());

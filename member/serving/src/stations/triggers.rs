@@ -67,12 +67,7 @@ impl Directory {
                 format!("the result of station {station} was lost ({why}): treat the part as not OK"),
             )
         };
-        let forward = Forward {
-            client: params.client.clone(),
-            trigger: Some(params),
-            is_chosen: deadline.is_some(),
-            ..Forward::default()
-        };
+        let forward = Forward::Trigger { params, is_chosen: deadline.is_some() };
         let limit = deadline.map_or(TRIGGER_TIMEOUT, |deadline| deadline + RESULT_GRACE);
         match timeout(limit, self.mesh.call(to, Outbound::new(roles::STATIONS_FORWARD, forward))).await {
             Ok(Ok(reply)) => serde_json::from_slice(&reply.payload).map_err(|error| lost(&error.to_string())),
