@@ -5,12 +5,12 @@ use std::path::Path;
 use lineside_wire::display::printable;
 use toml::Value;
 
+use crate::push_header::PushHeader;
 use crate::{
     InvalidConfig, Mistake, Origin, Settings,
     error::fail_on,
     keys::{KEYS, Key},
     load::suggest,
-    merge::UNSETS,
 };
 
 /// The file name in messages about a command's arguments. Each argument is one line.
@@ -43,7 +43,7 @@ pub fn unset(keys: &[String]) -> Result<String, InvalidConfig> {
         suggestion: suggest(key).map(Key::path),
     };
     fail_on(keys.iter().zip(1..).filter(is_unknown).map(mistake).collect())?;
-    Ok(keys.iter().map(|key| format!("{UNSETS}{key}\n")).collect())
+    Ok(PushHeader { replaces_all: false, unset: keys.iter().map(String::as_str).collect() }.to_string())
 }
 
 fn load(text: &str) -> Result<Settings, InvalidConfig> {
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn every_setting_and_nothing_else_can_be_unset() {
         for key in KEYS.iter().map(Key::path) {
-            assert_eq!(merge::unset_keys(&unset(std::slice::from_ref(&key)).unwrap()), [key]);
+            assert_eq!(PushHeader::of(&unset(std::slice::from_ref(&key)).unwrap()).unset, [key]);
         }
         for wrong in
             ["gateway.brust", "gateway", "burst", "stations.press-1", "stations", "", "gateway.burst\n[log]"]

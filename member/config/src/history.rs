@@ -1,30 +1,17 @@
-//! Records who pushed a revision and when, and builds the push that undoes it. Pure.
+//! Builds the push that undoes a revision. Pure.
 
 use std::collections::BTreeMap;
 
-use lineside_wire::{SettingsRevision, display::one_line};
+use lineside_wire::SettingsRevision;
 use toml::{Table, Value};
 
 use super::{
     draft,
-    merge::{REPLACES_ALL, UNSETS, entries, id_key, merge, touched_keys},
+    merge::{entries, id_key, merge, touched_keys},
     revisions::compact,
     tables::{REMOVE, SECTIONS},
 };
-
-/// The prefix of a revision's last line. As a comment, the line is signed with the text.
-const STAMP_PREFIX: &str = "# Pushed at ";
-
-/// Appends the time and the author to the text of a push.
-pub fn stamped(text: &str, time: &str, author: &str) -> String {
-    let gap = if text.ends_with('\n') { "" } else { "\n" };
-    format!("{text}{gap}{STAMP_PREFIX}{time} by {}\n", one_line(author))
-}
-
-/// Returns the time and the author of a revision, if it has them.
-pub fn stamp(revision: &SettingsRevision) -> Option<(&str, &str)> {
-    revision.text.lines().next_back()?.strip_prefix(STAMP_PREFIX)?.split_once(" by ")
-}
+use crate::push_header::PushHeader;
 
 /// Returns the revisions that remain in effect after all of `revisions` have been pushed, oldest first.
 pub fn in_effect(revisions: &[SettingsRevision]) -> Vec<SettingsRevision> {
@@ -58,10 +45,11 @@ fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Resul
     let (common, others): (Vec<_>, Vec<_>) = before.iter().partition(is_common);
     let state = common.iter().fold(String::new(), |state, revision| merge(&state, &revision.text));
     let (touched, mut previous) = (touched_keys(&last.text), entries(&state));
-    let replaces_all = last.text.starts_with(REPLACES_ALL) || touched.iter().any(|key| !key.contains('.'));
+    let replaces_all =
+        PushHeader::of(&last.text).replaces_all || touched.iter().any(|key| !key.contains('.'));
     // A removal also hides a table of the member's own file.
     if others.is_empty() && (replaces_all || touched.iter().any(|key| !previous.contains_key(key))) {
-        return Ok([REPLACES_ALL, &state].concat());
+        return Ok(format!("{}{state}", PushHeader::REPLACE_ALL));
     }
     let differs = |revision: &&&SettingsRevision| !touched_keys(&revision.text).is_disjoint(&touched);
     if let Some(other) = others.iter().find(|other| replaces_all || differs(other)) {
@@ -71,14 +59,14 @@ fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Resul
             other.header.to.as_deref().unwrap_or_default()
         ));
     }
-    let (mut unset, mut restored) = (String::new(), BTreeMap::new());
+    let (mut unset, mut restored) = (Vec::new(), BTreeMap::new());
     for key in &touched {
         match previous.remove(key).or_else(|| removal(key)) {
             Some(value) => drop(restored.insert(key.as_str(), value)),
-            None => unset.extend([UNSETS, key, "\n"]),
+            None => unset.push(key.as_str()),
         }
     }
-    Ok(unset + &text_of(restored))
+    Ok(format!("{}{}", PushHeader { replaces_all: false, unset }, text_of(restored)))
 }
 
 fn is_array(section: &str) -> bool {
@@ -110,20 +98,24 @@ fn text_of(entries: BTreeMap<&str, Value>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::push_header::{REPLACES_ALL, UNSETS};
     use lineside_wire::RevisionId;
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
 
     fn revision(counter: u64, to: Option<&str>, text: &str) -> SettingsRevision {
-        let text = stamped(text, "2026-12-24T06:00:00Z", "anna\n[gateway]");
+        let text = crate::Stamp { time: "2026-12-24T06:00:00Z", author: "anna\n[gateway]" }.append_to(text);
         SettingsRevision::unsigned(RevisionId { counter, id: 0 }, to.map(str::to_owned), text)
     }
 
     #[test]
     fn stamp_stays_one_comment() {
         let pushed = revision(1, None, "[log]\nlevel = \"warn\"");
-        assert_eq!(stamp(&pushed), Some(("2026-12-24T06:00:00Z", "anna [gateway]")));
+        assert_eq!(
+            crate::Stamp::of(&pushed.text),
+            Some(crate::Stamp { time: "2026-12-24T06:00:00Z", author: "anna [gateway]" })
+        );
         assert_eq!(entries(&pushed.text).len(), 1);
     }
 

@@ -7,22 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
 
+use super::push_header::PushHeader;
 use super::tables::{REMOVE, SECTIONS};
-
-/// First line of a push that replaces everything pushed before. Any other push keeps the keys that it does not name.
-pub const REPLACES_ALL: &str = "# In the place of all that was pushed before.\n";
-
-/// The start of each of a push's first lines that removes a key from the pushed settings.
-pub(crate) const UNSETS: &str = "# Removed from the pushed settings: ";
-
-/// Lists the keys that a push removes, such as `gateway.burst`.
-pub fn unset_keys(push: &str) -> Vec<&str> {
-    push.lines().map_while(|line| line.strip_prefix(UNSETS)).collect()
-}
 
 /// Lists what a push sets or removes, in the units of [`entries`].
 pub fn touched_keys(push: &str) -> BTreeSet<String> {
-    entries(push).into_keys().chain(unset_keys(push).into_iter().map(str::to_owned)).collect()
+    entries(push).into_keys().chain(PushHeader::of(push).unset.into_iter().map(str::to_owned)).collect()
 }
 
 /// Returns the marker line of pushed settings whose tables are merged with those of the member's own file. Without it,
@@ -40,9 +30,9 @@ pub(super) fn is_merged(settings: &str, section: &str) -> bool {
 /// Returns the pushed settings after one more push. Invalid TOML is returned unchanged, for the loader to report.
 pub fn merge(before: &str, push: &str) -> String {
     let Ok(new) = push.parse::<Table>() else { return push.to_owned() };
-    let before = if push.starts_with(REPLACES_ALL) { "" } else { before };
+    let before = if PushHeader::of(push).replaces_all { "" } else { before };
     let mut all = before.parse::<Table>().unwrap_or_default();
-    let unset = unset_keys(push);
+    let unset = PushHeader::of(push).unset;
     for (section, key) in unset.iter().filter_map(|key| key.split_once('.')) {
         if let Some(Value::Table(keys)) = all.get_mut(section) {
             keys.remove(key);
@@ -126,6 +116,7 @@ fn merge_by_id(id: &str, before: Vec<Value>, mut new: Vec<Value>) -> Vec<Value> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::push_header::REPLACES_ALL;
     use crate::{ConfigSource, InvalidConfig};
 
     fn folder(name: &str, model: &str) -> String {

@@ -205,7 +205,7 @@ fn write(file: &Path, text: &[u8]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::REPLACES_ALL;
+    use crate::push_header::REPLACES_ALL;
 
     fn pushed() -> (tempfile::TempDir, PushedSettings) {
         let home = tempfile::tempdir().expect("a directory");

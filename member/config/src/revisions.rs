@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use lineside_wire::{RevisionId, SettingsRevision};
 use serde::{Deserialize, Serialize};
 
-use super::merge::{REPLACES_ALL, entries, merge, touched_keys, unset_keys};
+use super::merge::{entries, merge, touched_keys};
+use crate::push_header::PushHeader;
 
 /// The maximum number of revisions in a log. Pushes are rejected beyond half of it, so that both sides of a partition
 /// can always merge.
@@ -215,8 +216,8 @@ impl RevisionLog {
 pub fn requires_keys(revision: &SettingsRevision) -> Option<bool> {
     let keys = entries(&revision.text).remove("gateway.keys");
     let is_required = keys.map(|keys| keys.as_str() == Some("required"));
-    let removes =
-        revision.text.starts_with(REPLACES_ALL) || unset_keys(&revision.text).contains(&"gateway.keys");
+    let removes = PushHeader::of(&revision.text).replaces_all
+        || PushHeader::of(&revision.text).unset.contains(&"gateway.keys");
     is_required.or(removes.then_some(false))
 }
 
@@ -227,7 +228,7 @@ pub(crate) fn compact(revisions: BTreeMap<RevisionId, SettingsRevision>) -> Vec<
     for revision in revisions.into_values().rev() {
         let to = &revision.header.to;
         let mut keys = touched_keys(&revision.text);
-        keys.extend(revision.text.starts_with(REPLACES_ALL).then(|| EVERYTHING.to_owned()));
+        keys.extend(PushHeader::of(&revision.text).replaces_all.then(|| EVERYTHING.to_owned()));
         let is_covered =
             |key: &str| [None, to.clone()].into_iter().any(|to| covered.contains(&(to, key.to_owned())));
         // The newest revision is kept even if it is empty, because it carries the counter.
@@ -255,10 +256,10 @@ pub fn bytes(revisions: &[SettingsRevision]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use crate::push_header::{REPLACES_ALL, UNSETS};
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
     use super::*;
-    use crate::merge::UNSETS;
 
     const ALL: Option<&str> = None;
 

@@ -6,6 +6,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
+use lineside_member::config::{PushHeader, Stamp};
 use lineside_wire::{
     MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, display::printable, method,
 };
@@ -19,8 +20,8 @@ use crate::{
         passphrase::PassphraseArgs,
     },
     config::{
-        REPLACES_ALL, draft, history,
-        merge::{entries, touched_keys, unset_keys},
+        draft, history,
+        merge::{entries, touched_keys},
         station_history,
     },
     exit::{Exit, Failure, Outcome},
@@ -121,7 +122,7 @@ async fn undo(
     let mut progress = Progress::start(format == Format::Json);
     let planned = push(client, rows, to, &text, true, &mut progress).await?;
     // Replacing all settings would also drop those that are stored without a revision.
-    if text.starts_with(REPLACES_ALL) && !last.text.starts_with(REPLACES_ALL) {
+    if PushHeader::of(&text).replaces_all && !PushHeader::of(&last.text).replaces_all {
         let touched = touched_keys(&last.text);
         let is_within = |outer: &str, key: &str| {
             key.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
@@ -135,8 +136,8 @@ async fn undo(
             )));
         }
     }
-    let by =
-        history::stamp(&last).map(|(time, author)| format!(", pushed at {time} by {}", printable(author)));
+    let by = Stamp::of(&last.text)
+        .map(|Stamp { time, author }| format!(", pushed at {time} by {}", printable(author)));
     output::note(format_args!("the last revision is {id}{}", by.unwrap_or_default()));
     for line in describe_changes(&last, &revisions) {
         output::note(format_args!(
@@ -181,7 +182,8 @@ fn describe_changes(last: &SettingsRevision, all: &[SettingsRevision]) -> Vec<St
             Vec::from_iter(entry.changes.iter().map(ToString::to_string)).join("; ")
         ))
     };
-    let replaced = last.text.starts_with(REPLACES_ALL).then(|| "the replacement of all settings".to_owned());
+    let replaced =
+        PushHeader::of(&last.text).replaces_all.then(|| "the replacement of all settings".to_owned());
     replaced.into_iter().chain(touched_keys(&last.text).into_iter().filter_map(describe_key)).collect()
 }
 
@@ -228,7 +230,7 @@ async fn superseded(client: &Client, row: &MemberRow) -> Vec<SettingsRevision> {
 
 impl<'a> Row<'a> {
     fn new(revision: &'a SettingsRevision, signer: Option<&'a str>) -> Self {
-        let (time, author) = history::stamp(revision).unzip();
+        let (time, author) = Stamp::of(&revision.text).map(|stamp| (stamp.time, stamp.author)).unzip();
         let removed = |value: &toml::Value| if value.get("remove").is_some() { " (removed)" } else { "" };
         Self {
             revision: revision.header.id.to_string(),
@@ -236,11 +238,11 @@ impl<'a> Row<'a> {
             author,
             signer,
             to: revision.header.to.as_deref(),
-            replaces_all: revision.text.starts_with(REPLACES_ALL),
+            replaces_all: PushHeader::of(&revision.text).replaces_all,
             keys: entries(&revision.text)
                 .iter()
                 .map(|(key, value)| format!("{key}{}", removed(value)))
-                .chain(unset_keys(&revision.text).iter().map(|key| format!("{key} (unset)")))
+                .chain(PushHeader::of(&revision.text).unset.iter().map(|key| format!("{key} (unset)")))
                 .collect(),
         }
     }

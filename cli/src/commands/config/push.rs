@@ -9,6 +9,7 @@ use std::{
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
 use lineside_diagnosis::redundancy::LossKind;
+use lineside_member::config::PushHeader;
 use lineside_member::{ApplyError, PairChange, SettingsPush, address_warnings};
 use lineside_station::{Block, StationConfig, TriggerConfig};
 use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep, display::one_line};
@@ -24,7 +25,7 @@ use crate::{
         passphrase::PassphraseArgs,
         redundancy, stations,
     },
-    config::{BrokerChange, REPLACES_ALL, Settings},
+    config::{BrokerChange, Settings},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -111,7 +112,7 @@ impl PushArgs {
         loaded.check_pushable()?;
         loaded.check_delays()?;
         let text = lineside_disk::text::read(bytes).map_err(|error| unreadable(error.to_string()))?;
-        let text = if replace { [REPLACES_ALL, &text].concat() } else { text };
+        let text = if replace { format!("{}{text}", PushHeader::REPLACE_ALL) } else { text };
         options.push(&text, Some(&loaded))
     }
 }

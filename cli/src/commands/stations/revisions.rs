@@ -18,8 +18,8 @@ use crate::{
         passphrase::PassphraseArgs,
     },
     config::{
+        Stamp,
         draft::{self, Keys},
-        history::stamp,
         recipes::{self, Recipe},
         station_history::{self, Entry},
     },
@@ -55,7 +55,8 @@ pub(super) fn history(name: &str, common: CommonArgs) -> Outcome {
         let entries = entries(&revisions, name)?;
         let mut table = Table::new(["REVISION", "TIME", "AUTHOR", "RECIPE REVISIONS", "CHANGES"]);
         for entry in &entries {
-            let (time, author) = stamp(entry.revision).unwrap_or(("-", "-"));
+            let Stamp { time, author } =
+                Stamp::of(&entry.revision.text).unwrap_or(Stamp { time: "-", author: "-" });
             let recipes = entry.keys.iter().flat_map(recipes::of_table).map(|(_, recipe)| recipe.revision());
             let (id, recipes) =
                 (entry.revision.header.id.to_string(), output::abbreviated_list(&Vec::from_iter(recipes)));

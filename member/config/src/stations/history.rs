@@ -10,7 +10,8 @@ use super::{
     draft::{self, Keys},
     recipes,
 };
-use crate::{REPLACES_ALL, history::stamp};
+use crate::Stamp;
+use crate::push_header::PushHeader;
 
 /// The keys of a table that [`changes`] compares as recipes.
 const RECIPE_KEYS: [&str; 5] = ["model", "version", "threshold", "recipe_name", "recipes"];
@@ -36,7 +37,7 @@ pub struct Change {
 impl Entry<'_> {
     /// Returns the entry as JSON: revision, time, author, changes, settings and recipes.
     pub fn described(&self) -> Value {
-        let (time, author) = stamp(self.revision).unzip();
+        let (time, author) = Stamp::of(&self.revision.text).map(|stamp| (stamp.time, stamp.author)).unzip();
         let all = self.keys.iter().flat_map(recipes::of_table);
         let all: Keys = all.map(|(number, recipe)| (number.to_string(), recipe.described())).collect();
         json!({
@@ -56,7 +57,7 @@ pub fn of<'a>(revisions: &'a [SettingsRevision], name: &str) -> Vec<Entry<'a>> {
     for revision in revisions {
         let keys = match draft::table(revision, name) {
             Some(keys) => keys,
-            None if revision.text.starts_with(REPLACES_ALL) => None,
+            None if PushHeader::of(&revision.text).replaces_all => None,
             None => continue,
         };
         // A replaced secret is deleted, so no revision can restore it, and replacing it does not count as a change.
@@ -155,6 +156,7 @@ impl fmt::Display for Change {
 
 #[cfg(test)]
 mod tests {
+    use crate::push_header::REPLACES_ALL;
     use lineside_wire::RevisionId;
 
     use super::*;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use lineside_wire::SettingsRevision;
 
-use crate::{REPLACES_ALL, merge::entries, revisions::bytes};
+use crate::push_header::PushHeader;
+use crate::{merge::entries, revisions::bytes};
 
 /// The maximum number of recent revisions that are retained whatever they set, and the limit on their total text.
 const RECENT_MAX: usize = 128;
@@ -50,7 +51,8 @@ fn changes(revisions: &[SettingsRevision]) -> Vec<Vec<usize>> {
     let mut stations = BTreeMap::<String, (Option<toml::Value>, Vec<usize>)>::new();
     for at in order {
         let mut tables = entries(&revisions[at].text);
-        let removes_others = revisions[at].text.starts_with(REPLACES_ALL) || tables.contains_key("stations");
+        let removes_others =
+            PushHeader::of(&revisions[at].text).replaces_all || tables.contains_key("stations");
         for key in tables.keys().filter(|key| key.starts_with("stations.")) {
             stations.entry(key.clone()).or_default();
         }

@@ -6,6 +6,7 @@ use lineside_gateway::upstream::config::*;
 use lineside_wire::{RevisionId, SettingsRevision};
 
 use super::*;
+use crate::push_header::REPLACES_ALL;
 use crate::{merge::merge, revisions::RevisionLog};
 
 const HQ: &str = "[[upstreams]]\nname = 'hq'\nurls = 'https://hq.test'\nprotocol = 'lineside'\n";

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use lineside_member_config::{Config, REPLACES_ALL, merge::touched_keys};
+use lineside_member_config::{Config, PushHeader, merge::touched_keys};
 
 /// The entries that a push sets, such as `stations.belt`.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub struct PushedKeys {
 impl PushedKeys {
     /// Parses the entries of a pushed file.
     pub fn of(text: &str) -> Self {
-        Self { keys: touched_keys(text), replaces_all: text.starts_with(REPLACES_ALL) }
+        Self { keys: touched_keys(text), replaces_all: PushHeader::of(text).replaces_all }
     }
 
     /// Whether the push sets this entry, or empties its section.

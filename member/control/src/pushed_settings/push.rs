@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
-use lineside_member_config::{history::stamped, next_counter};
+use lineside_member_config::{Stamp, next_counter};
 use lineside_wire::time;
 use lineside_wire::{
     FaultCode, MemberRow, NodeId, RevisionId, SettingsParams, SettingsResult, SettingsRevision, SettingsStep,
@@ -66,7 +66,7 @@ impl<'a> SettingsPush<'a> {
                 Err(_) => {}
             }
         }
-        let text = stamped(text, &time::text(time::unix_ms(wall_clock())), author);
+        let text = Stamp { time: &time::text(time::unix_ms(wall_clock())), author }.append_to(text);
         let id = RevisionId { counter: next_counter(&counters), id: rand::random() };
         let revision =
             identity.sign_revision(SettingsRevision::unsigned(id, to.map(str::to_owned), text.clone()));

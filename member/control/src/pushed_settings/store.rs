@@ -15,9 +15,9 @@ use lineside_certs::{
     AuditEvent, AuditLog, Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest,
 };
 use lineside_disk as disk;
+use lineside_member_config::Stamp;
 use lineside_member_config::{
     ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings,
-    history::stamp,
     merge::entries,
     revisions::{REVISIONS_MAX, RevisionLog, requires_keys},
     trim_superseded,
@@ -587,7 +587,7 @@ impl SettingsStore {
             Ok(signer) => format!("revision {}, signed by {}", revision.header.id, signer.name),
             Err(_) => "unsigned, for this member only".to_owned(),
         };
-        let by = stamp(revision).map_or("an administrator", |(_, author)| author);
+        let by = Stamp::of(&revision.text).map_or("an administrator", |stamp| stamp.author);
         self.audit_log.note_blocking(AuditEvent::SettingsChanged, keys, by, &how);
     }
 

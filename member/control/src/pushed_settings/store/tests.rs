@@ -134,7 +134,7 @@ async fn an_undo_is_audited_with_the_key_that_it_unsets_and_not_those_that_it_re
     let mut member = TestStore::new();
     let state = state_directory(&member.store.started.config);
     std::fs::create_dir_all(&state).unwrap();
-    let undo = format!("{}{KEYS}", lineside_member_config::REPLACES_ALL);
+    let undo = format!("{}{KEYS}", lineside_member_config::PushHeader::REPLACE_ALL);
     for (counter, text) in [(1, KEYS), (2, "[gateway]\nburst = 7\n"), (3, &undo), (4, KEYS)] {
         let push = member.revision(counter, 1, text);
         assert!(member.step(Apply, &push) && member.step(Keep, &push));
