@@ -490,10 +490,11 @@ impl Root {
 }
 
 fn check_keys(list: &TrustList) -> Result<(), TrustError> {
-    let patterns = |key: &ApiKey| key.models.len().max(key.methods.len());
+    let patterns = |key: &ApiKey| key.models.len().max(key.methods.entries().count());
     let most = list.keys.iter().map(patterns).max().unwrap_or_default();
-    let each = list.keys.iter().flat_map(|key| key.models.iter().chain(&key.methods));
-    let longest = each.map(String::len).max().unwrap_or_default();
+    let each =
+        list.keys.iter().flat_map(|key| key.models.iter().map(String::as_str).chain(key.methods.entries()));
+    let longest = each.map(str::len).max().unwrap_or_default();
     for (what, count, max) in [
         ("API keys", list.keys.len(), API_KEYS_MAX),
         ("revoked API keys", list.revoked_keys.len(), API_KEYS_REVOKED_MAX),

@@ -3,9 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime};
 
-use lineside_wire::{
-    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, KeyLimit, allows_method,
-};
+use lineside_wire::{API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, KeyLimit, allows_method};
 use serde_bytes::ByteArray;
 
 use super::{
@@ -157,11 +155,11 @@ fn check_limit(limit: Option<KeyLimit>) -> Result<(), AuthorityError> {
 fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     let refused = |text: String| Err(AuthorityError::ApiKey(text));
     check_name(&order.name)?;
-    let methods = || order.methods.iter().filter(|entry| *entry != API_KEY_LOCAL_ONLY);
+    let methods = &order.methods.patterns;
     // Members reject a trust list in which a key has more entries, whatever they mean.
-    let methods_max = API_KEY_PATTERNS_MAX.saturating_sub(order.methods.len() - methods().count());
+    let methods_max = API_KEY_PATTERNS_MAX - usize::from(order.methods.local_only);
     for (what, count, max) in
-        [("models", order.models.len(), API_KEY_PATTERNS_MAX), ("methods", methods().count(), methods_max)]
+        [("models", order.models.len(), API_KEY_PATTERNS_MAX), ("methods", methods.len(), methods_max)]
     {
         if !(1..=max).contains(&count) {
             return refused(format!("got {count} {what}, but a key needs 1 to {max}"));
@@ -178,7 +176,7 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     let none = |pattern: &&String| {
         !usable(pattern) || !API_KEY_METHODS.iter().any(|method| allows_method(pattern, method))
     };
-    if let Some(wrong) = methods().find(none) {
+    if let Some(wrong) = methods.iter().find(none) {
         let wrong: String = wrong.chars().take(160).collect();
         return refused(format!(
             "there is no method {wrong:?}: use {}, or patterns with *",

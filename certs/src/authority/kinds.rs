@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 pub use lineside_wire::API_KEY_PUSH;
-use lineside_wire::{NAMED_METHODS, NodeId, Role, SignedTrust, method};
+use lineside_wire::{KeyMethods, NAMED_METHODS, NodeId, Role, SignedTrust, method};
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
@@ -113,8 +113,7 @@ pub struct ApiKeyOrder {
     /// The models that the key may use, as names or patterns with `*`.
     pub models: Vec<String>,
     /// The methods that the key may call: entries of [`API_KEY_METHODS`], or patterns with `*` that match at least one.
-    /// The entry [`API_KEY_LOCAL_ONLY`](lineside_wire::API_KEY_LOCAL_ONLY) makes the key local-only.
-    pub methods: Vec<String>,
+    pub methods: KeyMethods,
     /// How long the key is valid, at most [`API_KEY_LIFETIME_MAX`]. With `None`, it is valid until revoked.
     pub lifetime: Option<Duration>,
     /// The rate limit, which overrides the gateway's.
@@ -180,7 +179,7 @@ pub struct ApiKeyRow {
     /// The models that the key may use.
     pub models: Vec<String>,
     /// The methods that the key may call.
-    pub methods: Vec<String>,
+    pub methods: KeyMethods,
     /// The creation time in seconds since 1970, or `None` if another CA host created the key.
     pub created: Option<u64>,
     /// The expiry time in seconds since 1970, or `None` if the key never expires.

@@ -12,7 +12,7 @@ fn order(name: &str) -> ApiKeyOrder {
     ApiKeyOrder {
         name: name.to_owned(),
         models: vec!["defect*".to_owned()],
-        methods: vec!["infer".to_owned()],
+        methods: vec!["infer".to_owned()].into(),
         lifetime: Some(API_KEY_LIFETIME),
         rate: "5".parse().ok(),
         burst: None,
@@ -73,8 +73,8 @@ fn an_order_that_could_do_nothing_is_refused_and_nothing_is_told() {
     assert!(text(|order| order.models = vec!["*".to_owned(); 17]).contains("17 models"));
     assert!(text(|order| order.models = vec!["../x".to_owned()]).contains("../x"));
     assert!(text(|order| order.models = vec!["x".repeat(129)]).contains("pattern"));
-    assert!(text(|order| order.methods = vec!["infr".to_owned()]).contains("models.list"));
-    assert!(text(|order| order.methods = vec!["x*".to_owned()]).contains("no method"));
+    assert!(text(|order| order.methods = vec!["infr".to_owned()].into()).contains("models.list"));
+    assert!(text(|order| order.methods = vec!["x*".to_owned()].into()).contains("no method"));
     assert!(text(|order| order.lifetime = Some(Duration::ZERO)).contains("1 s"));
     assert!(text(|order| order.lifetime = Some(Duration::MAX)).contains("days"));
     assert!(text(|order| order.burst = Some(0)).contains('0'));
@@ -87,7 +87,7 @@ fn a_local_only_key_stays_so_through_another_holder_and_a_rotation() {
     let ca = TestCa::new();
     let elsewhere = ca.copy();
     let local = |methods: usize| ApiKeyOrder {
-        methods: [vec!["infer".to_owned(); methods], vec!["local-only".to_owned()]].concat(),
+        methods: [vec!["infer".to_owned(); methods], vec!["local-only".to_owned()]].concat().into(),
         ..order("press-7")
     };
     for methods in [0, 16] {
@@ -97,7 +97,9 @@ fn a_local_only_key_stays_so_through_another_holder_and_a_rotation() {
     ca.authority.create_key("anna", &local(15), ca.now).unwrap();
     elsewhere.authority.merge(&ca.authority.trust().unwrap(), ca.now).unwrap();
     elsewhere.authority.rotation_start(ca.now).unwrap();
-    assert!(matches!(&elsewhere.list().keys[..], [key] if key.is_local_only() && key.may_call("infer")));
+    assert!(
+        matches!(&elsewhere.list().keys[..], [key] if key.methods.local_only && key.methods.allows("infer"))
+    );
 }
 
 #[test]

@@ -12,7 +12,7 @@ use lineside_certs::{
 use lineside_client::Client;
 use lineside_gateway::KeysMode;
 use lineside_wire::{
-    API_KEY_LOCAL_ONLY, KeyLimit, MemberRow, Rate, allows_method, duration, matches_pattern, spelling,
+    KeyLimit, KeyMethods, MemberRow, Rate, allows_method, duration, matches_pattern, spelling,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -162,11 +162,10 @@ fn describe_limit(limit: Option<KeyLimit>) -> String {
 
 impl ListedKey {
     fn new(row: &ApiKeyRow, limit: Option<KeyLimit>) -> Self {
-        let mut shown = row.clone();
-        shown.methods.retain(|entry| entry != API_KEY_LOCAL_ONLY);
+        let mut row = row.clone();
         Self {
-            local_only: shown.methods != row.methods,
-            row: shown,
+            local_only: std::mem::take(&mut row.methods.local_only),
+            row,
             limit: json!(limit.map(KeyLimit::describe)),
         }
     }
@@ -219,11 +218,10 @@ impl CreateArgs {
         let limit = self.limit();
         let or = |given: Vec<String>, default| if given.is_empty() { default } else { given };
         let methods = or(self.method, self.role.unwrap_or_default().methods());
-        let restriction = self.local_only.then(|| API_KEY_LOCAL_ONLY.to_owned());
         let order = ApiKeyOrder {
             name: self.name,
             models: or(self.model, vec!["*".to_owned()]),
-            methods: methods.iter().cloned().chain(restriction).collect(),
+            methods: KeyMethods { patterns: methods.clone(), local_only: self.local_only },
             lifetime: self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0,
             rate: self.rate,
             burst: self.burst.map(NonZeroU32::get),
@@ -341,7 +339,7 @@ fn table(rows: &[ApiKeyRow], limit_of: impl Fn(&ApiKeyRow) -> Option<KeyLimit>, 
             row.id.to_string(),
             row.name.clone(),
             row.models.join(","),
-            row.methods.join(","),
+            Vec::from_iter(row.methods.entries()).join(","),
             match (row.state, row.expires) {
                 (ApiKeyState::Live, Some(expires)) => until(expires, now),
                 (ApiKeyState::Live, None) => "never".to_owned(),
@@ -477,7 +475,7 @@ mod tests {
             id: ApiKeyId([id; 8]),
             name: name.to_owned(),
             models: vec!["*".to_owned()],
-            methods: vec!["infer".to_owned()],
+            methods: vec!["infer".to_owned()].into(),
             created: Some(10),
             expires: Some(100 + 90 * DAY.as_secs()),
             rate: None,

@@ -44,8 +44,44 @@ pub const NAMED_METHODS: [&str; 12] = [
 /// The API key permission to push models over HTTP. It is not a callable method.
 pub const API_KEY_PUSH: &str = "repository.push";
 
-/// Entry of a key's `methods` that keeps its requests and jobs from upstreams. It allows no method.
-pub const API_KEY_LOCAL_ONLY: &str = "local-only";
+/// The entry of a stored list of methods that stands for [`KeyMethods::local_only`].
+const LOCAL_ONLY: &str = "local-only";
+
+/// What an API key may call. Trust lists and the CA's registry have it as one list of strings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<String>", into = "Vec<String>")]
+pub struct KeyMethods {
+    /// Names such as `infer`, or patterns with `*`.
+    pub patterns: Vec<String>,
+    /// Whether the key's requests and jobs must not be sent to an upstream.
+    pub local_only: bool,
+}
+
+impl KeyMethods {
+    /// Whether one of the patterns allows `method`.
+    #[must_use]
+    pub fn allows(&self, method: &str) -> bool {
+        self.patterns.iter().any(|pattern| allows_method(pattern, method))
+    }
+
+    /// Returns the stored list, whose entries count against the limits of a trust list.
+    pub fn entries(&self) -> impl Iterator<Item = &str> {
+        self.patterns.iter().map(String::as_str).chain(self.local_only.then_some(LOCAL_ONLY))
+    }
+}
+
+impl From<Vec<String>> for KeyMethods {
+    fn from(mut patterns: Vec<String>) -> Self {
+        let local_only = patterns.extract_if(.., |entry| entry == LOCAL_ONLY).count() > 0;
+        Self { patterns, local_only }
+    }
+}
+
+impl From<KeyMethods> for Vec<String> {
+    fn from(methods: KeyMethods) -> Self {
+        methods.entries().map(str::to_owned).collect()
+    }
+}
 
 /// An API key, as stored on every gateway.
 ///
@@ -61,8 +97,8 @@ pub struct ApiKey {
     pub name: String,
     /// Models that the key may use: names, or patterns with `*`.
     pub models: Vec<String>,
-    /// Methods that the key may use: names such as `infer`, or patterns with `*`. May also hold [`API_KEY_LOCAL_ONLY`].
-    pub methods: Vec<String>,
+    /// Methods that the key may use.
+    pub methods: KeyMethods,
     /// When the key expires, in seconds since 1970; `None` if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
@@ -92,18 +128,6 @@ impl ApiKey {
     #[must_use]
     pub fn is_over(&self, now: u64) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
-    }
-
-    /// Whether the key may call `method`.
-    #[must_use]
-    pub fn may_call(&self, method: &str) -> bool {
-        self.methods.iter().any(|pattern| allows_method(pattern, method))
-    }
-
-    /// Whether the key's requests and jobs must not be sent to an upstream.
-    #[must_use]
-    pub fn is_local_only(&self) -> bool {
-        self.methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY)
     }
 
     /// Whether the key may use `model`.
@@ -184,15 +208,18 @@ mod tests {
             hash: ByteArray::new([2; 32]),
             name: "press-7".to_owned(),
             models: vec!["*".to_owned()],
-            methods: methods.iter().map(|method| (*method).to_owned()).collect(),
+            methods: Vec::from_iter(methods.iter().map(|method| (*method).to_owned())).into(),
             expires: None,
             rate: None,
             burst: None,
         };
         let all = key(&["*", "member.*"]);
-        assert!(all.may_call("models.unload") && NAMED_METHODS.iter().all(|method| !all.may_call(method)));
+        assert!(
+            all.methods.allows("models.unload")
+                && NAMED_METHODS.iter().all(|method| !all.methods.allows(method))
+        );
         let named = key(&["member.cordon"]);
-        assert!(named.may_call("member.cordon") && !named.may_call("member.drain"));
+        assert!(named.methods.allows("member.cordon") && !named.methods.allows("member.drain"));
     }
 
     #[test]

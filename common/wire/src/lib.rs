@@ -98,8 +98,8 @@ pub use image_format::ImageFormat;
 pub use jobs::{JobsAnswer, JobsRequest, ReplicationConnectParams, ReplicationPort};
 pub use key_limit::{InvalidRate, KeyLimit, KeyRevision, Rate};
 pub use keys::{
-    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX,
-    API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
+    API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX, API_KEYS_MAX,
+    API_KEYS_REVOKED_MAX, ApiKey, KeyMethods, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
 };
 pub use lists::{ANSWER_LIST_BYTES_MAX, REQUEST_LIST_BYTES_MAX, shorten_members, shorten_models};
 pub use membership::{

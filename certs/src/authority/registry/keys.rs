@@ -6,7 +6,8 @@
 use std::{collections::BTreeMap, time::SystemTime};
 
 use lineside_wire::{
-    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, KeyLimit, KeyRevision, RevokedApiKey,
+    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, KeyLimit, KeyMethods, KeyRevision,
+    RevokedApiKey,
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
@@ -29,7 +30,7 @@ pub(super) struct Entry {
     hash: [u8; 32],
     name: String,
     models: Vec<String>,
-    methods: Vec<String>,
+    methods: KeyMethods,
     /// The creation time in seconds since 1970, or `None` if another CA host created the key.
     created: Option<u64>,
     expires: Option<u64>,
@@ -107,7 +108,8 @@ const REVISION_BYTES: usize = 66;
 const TEXT_BYTES: usize = 2;
 
 /// Returns an upper bound for a key's encoded size in a trust list.
-fn bytes_of(name: &str, models: &[String], methods: &[String]) -> usize {
+fn bytes_of(name: &str, models: &[String], methods: &KeyMethods) -> usize {
+    let methods = &Vec::from(methods.clone());
     let patterns: usize = models.iter().chain(methods).map(|pattern| pattern.len() + TEXT_BYTES).sum();
     KEY_BYTES + name.len() + patterns
 }
@@ -287,7 +289,7 @@ mod tests {
                 hash: ByteArray::new([2; 32]),
                 name: text.clone(),
                 models: patterns.clone(),
-                methods: patterns.clone(),
+                methods: patterns.clone().into(),
                 expires: Some(u64::MAX),
                 rate: Some(u32::MAX),
                 burst: Some(u32::MAX),

@@ -403,12 +403,12 @@ impl Auth {
 fn check_key(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
     let name = &key.name;
     let id = ApiKeyId(*key.id);
-    if !permission.methods().iter().any(|method| key.may_call(method)) {
+    if !permission.methods().iter().any(|method| key.methods.allows(method)) {
         return denied(format!(
             "the API key {name:?} ({id}) may not call {0}: it may call {1}; on the CA host: lineside keys \
              create --name {name:?} --method {0}",
             permission.name(),
-            key.methods.join(", "),
+            key.methods.patterns.join(", "),
         ));
     }
     match model {

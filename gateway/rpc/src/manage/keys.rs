@@ -8,7 +8,7 @@ use lineside_gateway_core::{
     cluster::management::Management,
     gateway::shared::Shared,
 };
-use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode, KeyLimit, Rate};
+use lineside_wire::{Fault, FaultCode, KeyLimit, KeyMethods, Rate};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
@@ -71,11 +71,11 @@ pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault>
     let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
     let bounds = shard.shared.auth.delegation(caller).with_ca_locked(is_locked);
     let listed = |row: &ApiKeyRow| {
-        let (methods, local_only) = split(&row.methods);
+        let KeyMethods { patterns: methods, local_only } = &row.methods;
         let mut key = json!(row);
         key["methods"] = methods;
         key["local_only"] = local_only.into();
-        key["role"] = json!(role_of(&row.methods));
+        key["role"] = json!(AccessRole::of(&row.methods.patterns));
         let obstacle = bounds.may_revoke(row).err();
         key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
         key["why_not_revocable"] = obstacle.into();
@@ -102,11 +102,6 @@ pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault>
     }))
 }
 
-/// The role of a key with these entries, whether or not it is local-only.
-pub(super) fn role_of(entries: &[String]) -> Option<AccessRole> {
-    AccessRole::of(&Vec::from_iter(entries.iter().filter(|entry| *entry != API_KEY_LOCAL_ONLY).cloned()))
-}
-
 pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams) -> Result<Value, Fault> {
     let authority = authority(shard)?;
     let CreateParams { name, role, methods, models, expires_in_s, rate, burst, local_only } = params;
@@ -128,7 +123,7 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
         .map_err(|why| exceeds("create", &why))?;
     let key = authority.create_key(order.clone(), end, caller.to_string()).await?;
     until_in_force(&shard.shared, || shard.shared.auth.key_of(key.id().0).is_some()).await;
-    let (methods, local_only) = split(&order.methods);
+    let KeyMethods { patterns: methods, local_only } = &order.methods;
     Ok(json!({
         "key": key.to_string(),
         "id": key.id().to_string(),
@@ -194,12 +189,6 @@ async fn until_in_force(shared: &Shared, is_applied: impl Fn() -> bool + Send + 
     let mut changes = shared.auth.keys_changed.subscribe();
     let in_force = changes.wait_for(|_| is_applied());
     drop(timeout(IN_FORCE_TIMEOUT, in_force).await);
-}
-
-/// The methods of a key, and whether it is local-only.
-fn split(entries: &[String]) -> (Value, bool) {
-    let methods: Vec<_> = entries.iter().filter(|entry| *entry != API_KEY_LOCAL_ONLY).collect();
-    (json!(methods), methods.len() < entries.len())
 }
 
 fn invalid(text: &str) -> Fault {

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
 use hyper::body::Body as _;
-use lineside_certs::ApiKeyId;
+use lineside_certs::{AccessRole, ApiKeyId};
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission, Who},
     errors::Rejection,
@@ -70,7 +70,7 @@ pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
         "kind": kind,
         "name": Some(caller.name()).filter(|name| !name.is_empty()),
         "id": key.map(|key| ApiKeyId(*key.id).to_string()),
-        "role": key.and_then(|key| role_of(&key.methods)),
+        "role": key.and_then(|key| AccessRole::of(&key.methods.patterns)),
         "expires": key.and_then(|key| key.expires),
         "models": key.map_or_else(|| vec!["*".to_owned()], |key| key.models.clone()),
         "may": shared.auth.rights_of(caller),

@@ -3,13 +3,13 @@
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, ApiKeyRow};
-use lineside_wire::{API_KEY_LOCAL_ONLY, ApiKey, KeyLimit, Rate, allows_method, matches_pattern, method};
+use lineside_wire::{ApiKey, KeyLimit, KeyMethods, Rate, matches_pattern, method};
 
 use super::{Auth, Caller, KeyRing, Who, seconds};
 
 /// The methods allowed to a key that outlives the login that created it, so that an intercepted login cannot leave an
 /// operator's key behind.
-const LASTING_METHODS: [&str; 8] = [
+const LASTING_METHODS: [&str; 7] = [
     method::INFER,
     method::MODELS_LIST,
     method::MODELS_GET,
@@ -17,7 +17,6 @@ const LASTING_METHODS: [&str; 8] = [
     method::CLUSTER_MEMBERS,
     method::CLUSTER_STATUS,
     method::CLUSTER_WATCH,
-    API_KEY_LOCAL_ONLY,
 ];
 
 /// A rate in requests per second, and a burst.
@@ -84,12 +83,10 @@ impl Delegation {
     /// # Errors
     /// The key's rights would exceed the caller's. The message explains how.
     pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), String> {
-        let KeyRequest { name, mut methods, models, lifetime, rate, burst, local_only } = request;
+        let KeyRequest { name, methods, models, lifetime, rate, burst, local_only } = request;
         let own = self.own.as_deref();
-        let is_named = methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY);
-        if !is_named && local_only.unwrap_or_else(|| own.is_some_and(ApiKey::is_local_only)) {
-            methods.push(API_KEY_LOCAL_ONLY.to_owned());
-        }
+        let mut methods = KeyMethods::from(methods);
+        methods.local_only |= local_only.unwrap_or_else(|| own.is_some_and(|own| own.methods.local_only));
         let models = models.or_else(|| Some(own?.models.clone())).unwrap_or_else(|| vec!["*".to_owned()]);
         let (rate, burst) = match (rate, self.own_limit()) {
             (None, Some(own)) => (Some(own.rate), burst.or(own.burst.map(NonZeroU32::get))),
@@ -143,7 +140,7 @@ impl Delegation {
         self.keys.limit(*own.id, KeyLimit::of_whole(own.rate, own.burst))
     }
 
-    fn check_expiry(&self, methods: &[String], end: u64) -> Result<(), String> {
+    fn check_expiry(&self, methods: &KeyMethods, end: u64) -> Result<(), String> {
         let Some(latest) = self.latest_expiry(methods).filter(|latest| *latest < end) else { return Ok(()) };
         let left = latest.saturating_sub(self.now);
         Err(if self.lacks_passphrase() {
@@ -160,10 +157,10 @@ impl Delegation {
         self.is_login && self.is_ca_locked && !self.has_passphrase
     }
 
-    fn latest_expiry(&self, methods: &[String]) -> Option<u64> {
+    fn latest_expiry(&self, methods: &KeyMethods) -> Option<u64> {
         if self.is_login
             && !self.lacks_passphrase()
-            && methods.iter().all(|entry| LASTING_METHODS.contains(&entry.as_str()))
+            && methods.patterns.iter().all(|entry| LASTING_METHODS.contains(&entry.as_str()))
         {
             return Some(self.now + API_KEY_LIFETIME.as_secs());
         }
@@ -173,19 +170,18 @@ impl Delegation {
     fn check_rights(
         &self,
         models: &[String],
-        methods: &[String],
+        methods: &KeyMethods,
         requested: Option<KeyLimit>,
     ) -> Result<(), String> {
         let Some(own) = &self.own else { return Ok(()) };
         // A `*` in an entry is matched as text, and so only by a `*` of the caller's.
-        let has = |entry: &String| own.methods.iter().any(|pattern| allows_method(pattern, entry));
-        if let Some(entry) = methods.iter().find(|entry| *entry != API_KEY_LOCAL_ONLY && !has(entry)) {
+        if let Some(entry) = methods.patterns.iter().find(|entry| !own.methods.allows(entry)) {
             return Err(format!("the caller may not call {entry:?}"));
         }
         if let Some(pattern) = models.iter().find(|pattern| !covers_models(own, pattern)) {
             return Err(format!("the caller may not use the models {pattern:?}"));
         }
-        if own.is_local_only() && !methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY) {
+        if own.methods.local_only && !methods.local_only {
             return Err("the caller is local-only, and this key is not".to_owned());
         }
         let (own_quota, requested) = (self.own_limit().map(quota), requested.map(quota));
@@ -225,7 +221,7 @@ mod tests {
             hash: [2; 32].into(),
             name: "anna".to_owned(),
             models: texts(models),
-            methods: texts(methods),
+            methods: texts(methods).into(),
             expires: Some(NOW + HOUR),
             rate,
             burst: None,
@@ -249,7 +245,10 @@ mod tests {
     fn what_is_left_out_is_the_callers_own() {
         let own = of(&["weld-*"], &["infer", "local-only"], Some(5));
         let (order, end) = own.order(key_request(&["infer"])).unwrap();
-        assert_eq!((order.models, order.methods), (texts(&["weld-*"]), texts(&["infer", "local-only"])));
+        assert_eq!(
+            (order.models, order.methods),
+            (texts(&["weld-*"]), texts(&["infer", "local-only"]).into())
+        );
         assert_eq!((order.rate, end), ("5".parse().ok(), NOW + HOUR));
     }
 
@@ -300,7 +299,7 @@ mod tests {
             id: ApiKeyId([3; 8]),
             name: "mes".to_owned(),
             models: texts(&["*"]),
-            methods: texts(&["infer"]),
+            methods: texts(&["infer"]).into(),
             created: None,
             expires: Some(NOW + HOUR),
             rate: Some(1),
@@ -321,7 +320,7 @@ mod tests {
             id: ApiKeyId([3; 8]),
             name: "mes".to_owned(),
             models: texts(&["*"]),
-            methods: texts(&["records"]),
+            methods: texts(&["records"]).into(),
             created: None,
             expires: None,
             rate: None,

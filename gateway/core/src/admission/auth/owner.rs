@@ -100,7 +100,7 @@ impl Caller {
     pub fn is_operator(&self) -> bool {
         match &self.who {
             Who::Anonymous(_) => false,
-            Who::Key(key) => key.may_call(gateway_method::JOBS_ALL) && !self.is_scoped(),
+            Who::Key(key) => key.methods.allows(gateway_method::JOBS_ALL) && !self.is_scoped(),
             Who::Certificate(peer) => peer.role != Role::Client,
             Who::Internal { is_operator, .. } => *is_operator,
         }
@@ -109,7 +109,7 @@ impl Caller {
     /// Whether the caller's requests and jobs must not be sent to an upstream.
     pub fn is_local_only(&self) -> bool {
         match &self.who {
-            Who::Key(key) => key.is_local_only(),
+            Who::Key(key) => key.methods.local_only,
             // Another gateway passes on only the id of a key, so its restriction is assumed.
             Who::Internal { owner, .. } => matches!(owner, Owner::Key(_)),
             Who::Anonymous(_) | Who::Certificate(_) => false,
