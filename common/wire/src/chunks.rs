@@ -4,24 +4,93 @@
 
 use std::time::Duration;
 
-use crate::EngineInfo;
+use crate::{EngineInfo, Parameter, Parameters, duration::micros};
 
 /// How long a chunk should run: about the longest that a small request waits behind one, or that the last one leaves
 /// the other nodes idle.
 pub const RUN_TIME: Duration = Duration::from_millis(100);
 
-/// Parameter of a table: after this many microseconds, the node responds with the rows that it has.
-pub const TIME_US: &str = "chunk_time_us";
-/// Parameter of a table: the node leaves out this many rows at the start.
-pub const SKIP_ROWS: &str = "chunk_skip_rows";
-/// Parameter of a table: the node runs at most this many rows.
-pub const ROWS: &str = "chunk_rows";
-/// Parameter of a response that [`TIME_US`] has cut short: its rows and those of the table, as `1024/50000`.
-pub const PROGRESS: &str = "chunk_progress";
+const TIME_US: &str = "chunk_time_us";
+const SKIP_ROWS: &str = "chunk_skip_rows";
+const ROWS: &str = "chunk_rows";
 
 const TASK: &str = "lineside.chunk_task";
 const TENSOR_BYTES: &str = "lineside.chunk_bytes";
 const INDEPENDENT_ROWS: &str = "lineside.independent_rows";
+
+/// The part of a table that a call asks for. The default is all of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TableChunk {
+    /// The node leaves out this many rows at the start.
+    pub skip: usize,
+    /// The node runs at most this many rows.
+    pub rows: Option<usize>,
+    /// After this time, the node responds with the rows that it has, and its [`Progress`].
+    pub time: Option<Duration>,
+}
+
+/// How far a node has come in a table when [`TableChunk::time`] cut its response short.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The rows of the response.
+    pub done: usize,
+    /// The rows of the table.
+    pub total: usize,
+}
+
+impl TableChunk {
+    /// The parameters that select rows, for a message.
+    pub const SELECTORS: [&str; 2] = [SKIP_ROWS, ROWS];
+
+    /// Reads the chunk from a request, whose parameters `number` returns by name.
+    ///
+    /// # Errors
+    /// Those of `number`.
+    pub fn read<E>(number: impl Fn(&str) -> Result<Option<u32>, E>) -> Result<Self, E> {
+        Ok(Self {
+            skip: number(SKIP_ROWS)?.unwrap_or(0) as usize,
+            rows: number(ROWS)?.map(|rows| rows as usize),
+            time: number(TIME_US)?.map(|micros| Duration::from_micros(micros.into())),
+        })
+    }
+
+    /// Adds the chunk to a request's parameters.
+    pub fn write(self, parameters: &mut Parameters) {
+        let skip = Some(self.skip as u64).filter(|skip| *skip > 0);
+        for (name, value) in
+            [(SKIP_ROWS, skip), (ROWS, self.rows.map(|rows| rows as u64)), (TIME_US, self.time.map(micros))]
+        {
+            parameters.extend(value.map(|value| (name.to_owned(), Parameter::Unsigned(value))));
+        }
+    }
+
+    /// Whether a request asks for a chunk after the first.
+    #[must_use]
+    pub fn is_continued(parameters: &Parameters) -> bool {
+        parameters.contains_key(SKIP_ROWS)
+    }
+}
+
+impl Progress {
+    /// Its name among a response's parameters.
+    pub const PARAMETER: &str = "chunk_progress";
+
+    /// Returns the value of [`Self::PARAMETER`], such as `1024/50000`.
+    #[must_use]
+    pub fn to_parameter(self) -> Parameter {
+        Parameter::Text(format!("{}/{}", self.done, self.total))
+    }
+
+    /// Removes the progress from a response's parameters. A malformed one counts as no rows.
+    pub fn take(parameters: &mut Parameters) -> Option<Self> {
+        let parse = |parameter| {
+            let Parameter::Text(text) = parameter else { return None };
+            let (done, total) = text.split_once('/')?;
+            Some(Self { done: done.parse().ok().filter(|done| *done > 0)?, total: total.parse().ok()? })
+        };
+        parameters.remove(Self::PARAMETER).map(|parameter| parse(parameter).unwrap_or_default())
+    }
+}
 
 /// Sets the values of [`allows_task`] and [`tensor_bytes`], overriding any from the model's files.
 pub fn allow(engine: &mut EngineInfo, has_task: bool, tensor_bytes: Option<u64>) {

@@ -54,6 +54,7 @@ mod rollout;
 mod sampling;
 #[cfg(feature = "schema")]
 mod schema;
+pub mod score_report;
 mod service;
 mod settings;
 pub mod spelling;
@@ -124,7 +125,7 @@ pub use split::{TENSORS_MAX, Tensor, into_payload, join_tensors, split_pieces, s
 pub use standing::{InvalidStanding, Standing};
 pub use strict::{DEPTH_MAX, InvalidDocument, MAP_ENTRIES_MAX};
 pub use task::{EffectiveSetting, Task, TaskInfo};
-pub use task_output::{TaskOutput, fingerprint, score_report, task_kind};
+pub use task_output::{TaskOutput, fingerprint, task_kind};
 pub use task_spec::{InputMedia, TaskSpec};
 pub use tensor::{Datatype, InvalidTensor, RANK_MAX, Shape, bytes_elements, bytes_tensor};
 pub use text::{

@@ -25,23 +25,6 @@ pub mod task_kind {
     pub const TABLE_REGRESSION: &str = "tabular regression";
 }
 
-/// Parameters by which a prediction comes with scores that its document may omit. They never change the document.
-/// Models to which they do not apply ignore them.
-pub mod score_report {
-    /// Boolean request parameter: makes an image or text classifier report [`CONFIDENCE`].
-    pub const WANTS_CONFIDENCE: &str = "report_confidence";
-    /// Numeric request parameter: the lowest score to include in [`SCORES`].
-    pub const SCORES_MIN: &str = "report_scores_min";
-    /// Numeric request parameter: the highest score to include in [`SCORES`].
-    pub const SCORES_MAX: &str = "report_scores_max";
-    /// Response parameter from 0 to 1: the probability of the least certain decision.
-    pub const CONFIDENCE: &str = "confidence";
-    /// String response parameter: the scores of boxes or entities, separated by commas, or [`INCOMPLETE`].
-    pub const SCORES: &str = "candidate_scores";
-    /// The value of [`SCORES`] where there are too many, or they cannot be read.
-    pub const INCOMPLETE: &str = "incomplete";
-}
-
 /// Describes the results of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

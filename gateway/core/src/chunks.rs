@@ -245,7 +245,7 @@ impl<'a> LargeRequest<'a> {
             // A table's messages name rows of the whole table.
             let params = &chunk.call.params;
             if params.task.is_some()
-                && !params.parameters.contains_key(lineside_wire::chunks::SKIP_ROWS)
+                && !lineside_wire::chunks::TableChunk::is_continued(&params.parameters)
                 && let Some(message) = renumbered(&error.fault.message, chunk.rows.start)
             {
                 error.fault.message = message;

@@ -7,7 +7,11 @@ mod decision;
 #[cfg(test)]
 mod tests;
 
-use lineside_wire::{ModelInfo, Parameter, Parameters, Task, TaskInfo, TaskOutput, score_report, task_kind};
+use lineside_wire::{
+    ModelInfo, Parameter, Parameters, Task, TaskInfo, TaskOutput,
+    score_report::{self, ScoreReport},
+    task_kind,
+};
 
 pub use self::decision::decision;
 use crate::{
@@ -56,14 +60,13 @@ pub fn is_unsure(rule: &UnsureConfig, document: &[u8], response: &Parameters) ->
     if limits.below.is_none() && limits.band.is_none() {
         return false;
     }
-    match (response.get(score_report::CONFIDENCE), response.get(score_report::SCORES)) {
-        (Some(Parameter::Number(confidence)), _) => limits.is_below(*confidence as f32),
-        (_, Some(Parameter::Text(scores))) => {
-            // An incomplete report is no number.
-            let is_doubtful = |score: &str| score.parse().map_or(true, |score| limits.is_in_band(score));
-            limits.band.is_some() && scores.split_terminator(',').any(is_doubtful)
+    match ScoreReport::of(response) {
+        Some(ScoreReport::Confidence(confidence)) => limits.is_below(confidence),
+        Some(ScoreReport::Scores(scores)) => {
+            limits.band.is_some()
+                && scores.is_none_or(|scores| scores.into_iter().any(|score| limits.is_in_band(score)))
         }
-        _ => limits.judge(document).unwrap_or(true),
+        None => limits.judge(document).unwrap_or(true),
     }
 }
 

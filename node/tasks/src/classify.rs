@@ -10,6 +10,7 @@ mod verdict;
 use std::sync::Arc;
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
+use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{Fault, InferParams, ModelName, TaskOutput, TaskSpec, Tensor, task_kind};
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,7 @@ use crate::{
     error::TaskError,
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
-    report::{self, Report, ReportRequest},
+    report::{self, ReportRequest},
     text::{
         Row, TextModel,
         document::{Document, Format, check_count, parse, respond},
@@ -195,7 +196,11 @@ impl ClassifyRequest {
     }
 
     /// The response for the result of each text.
-    fn respond<T: Serialize>(&self, results: &[T], report: Option<Report>) -> Result<Vec<Tensor>, TaskError> {
+    fn respond<T: Serialize>(
+        &self,
+        results: &[T],
+        report: Option<ScoreReport>,
+    ) -> Result<Vec<Tensor>, TaskError> {
         let outputs = match results {
             [only] if !self.is_list => respond(only),
             _ => respond(&Results { results }),

@@ -54,6 +54,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
+use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{
     Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
     bytes_tensor,
@@ -77,7 +78,7 @@ use crate::{
     numbers::floats,
     origins::Origins,
     parameters::{number, only_input, wanted, whole},
-    report::{self, Report, ReportRequest},
+    report::{self, ReportRequest},
 };
 
 /// Most labels or boxes that an answer may hold: some 100 KB of document.
@@ -410,7 +411,12 @@ impl Predictor {
     }
 
     /// The score report for outputs that were decoded.
-    fn report(&self, outputs: &[Output], placement: &Placement, wanted: ReportRequest) -> Option<Report> {
+    fn report(
+        &self,
+        outputs: &[Output],
+        placement: &Placement,
+        wanted: ReportRequest,
+    ) -> Option<ScoreReport> {
         match &self.decoder {
             Decoder::Classification(classifier) => wanted.confidence.then(|| classifier.report(&outputs[0])),
             Decoder::Detection(detector) => {

@@ -4,6 +4,7 @@
 //! parameters of the response.
 
 use lineside_node_runtime::backend::RunError;
+use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{
     Datatype, Fault, InferParams, InvalidTensor, Parameter, Parameters, Tensor, score_report,
 };
@@ -16,9 +17,6 @@ use crate::{
 
 /// The name of the output that carries a report. No ONNX output has it: there, an empty name means "absent".
 const OUTPUT: &str = "";
-
-/// Most scores in a report: under 1 KB of a response's document.
-const SCORES_MAX: usize = 64;
 
 /// What a request wants reported.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,31 +47,6 @@ impl ReportRequest {
     }
 }
 
-#[derive(Debug, PartialEq)]
-pub(crate) enum Report {
-    Confidence(f32),
-    /// `None` where not all are known.
-    Scores(Option<Vec<f32>>),
-}
-
-impl Report {
-    /// The scores within a band, which includes its ends.
-    pub(crate) fn scores(scores: impl Iterator<Item = f32>, [min, max]: [f32; 2]) -> Self {
-        let within: Vec<_> =
-            scores.filter(|score| (min..=max).contains(score)).take(SCORES_MAX + 1).collect();
-        Self::Scores((within.len() <= SCORES_MAX).then_some(within))
-    }
-
-    fn parameter(self) -> (&'static str, Parameter) {
-        let scores = match self {
-            Self::Confidence(value) => return (score_report::CONFIDENCE, Parameter::Number(value.into())),
-            Self::Scores(None) => score_report::INCOMPLETE.to_owned(),
-            Self::Scores(Some(scores)) => scores.iter().map(f32::to_string).collect::<Vec<_>>().join(","),
-        };
-        (score_report::SCORES, Parameter::Text(scores))
-    }
-}
-
 /// The probability of a classifier's least certain decision. `scores` are those of all labels, after the activation.
 pub(crate) fn confidence(scores: &[f32], activation: Activation) -> f32 {
     if !scores.iter().copied().all(is_probability) {
@@ -88,9 +61,12 @@ pub(crate) fn confidence(scores: &[f32], activation: Activation) -> f32 {
 }
 
 /// Appends a report, if there is one, to the outputs of a task.
-pub(crate) fn attach(mut outputs: Vec<Tensor>, report: Option<Report>) -> Result<Vec<Tensor>, TaskError> {
+pub(crate) fn attach(
+    mut outputs: Vec<Tensor>,
+    report: Option<ScoreReport>,
+) -> Result<Vec<Tensor>, TaskError> {
     if let Some(report) = report {
-        let (name, value) = report.parameter();
+        let (name, value) = report.into_parameter();
         outputs.push(report_tensor(name, &value).map_err(RunError::from)?);
     }
     Ok(outputs)
@@ -134,7 +110,7 @@ mod tests {
     fn scores_within_the_band_become_a_bounded_parameter() {
         let reported = |scores: &[f32]| {
             let outputs =
-                attach(Vec::new(), Some(Report::scores(scores.iter().copied(), [0.1, 0.4]))).unwrap();
+                attach(Vec::new(), Some(ScoreReport::scores(scores.iter().copied(), [0.1, 0.4]))).unwrap();
             let (outputs, parameters) = split_report(&outputs);
             assert!(outputs.is_empty());
             parameters[score_report::SCORES].clone()
@@ -142,7 +118,7 @@ mod tests {
         let text = |text: &str| Parameter::Text(text.to_owned());
         assert_eq!(reported(&[0.9, 0.4, 0.1, 0.09]), text("0.4,0.1"));
         assert_eq!(reported(&[0.9; 500]), text(""));
-        assert_ne!(reported(&[0.2; SCORES_MAX]), text("incomplete"));
-        assert_eq!(reported(&[0.2; SCORES_MAX + 1]), text("incomplete"));
+        assert_ne!(reported(&[0.2; 64]), text("incomplete"));
+        assert_eq!(reported(&[0.2; 64 + 1]), text("incomplete"));
     }
 }

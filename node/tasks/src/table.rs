@@ -24,13 +24,14 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
+use lineside_wire::chunks::{Progress, TableChunk};
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
-    bytes_tensor, chunks, task_kind,
+    Datatype, Fault, InferParams, ModelName, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
+    bytes_tensor, task_kind,
 };
 use tokio::time::Instant;
 
@@ -77,15 +78,7 @@ struct TableRequest {
     document: Tensor,
     content_type: String,
     filter: ScoreFilter,
-    part: Part,
-}
-
-/// The rows that a gateway wants of a table that it runs in chunks. By default, all.
-#[derive(Clone, Copy, Debug, Default)]
-struct Part {
-    skip: usize,
-    rows: Option<usize>,
-    time: Option<Duration>,
+    part: TableChunk,
 }
 
 impl TaskKind for Table {
@@ -158,11 +151,7 @@ impl Handler for TableHandler {
         let content_type = content_type(params)?;
         let top_k = whole(params, "top_k", TOP_K_MAX)?.map(|count| count as usize);
         let filter = ScoreFilter { top_k, threshold: crate::parameters::number(params, "threshold")? };
-        let part = Part {
-            skip: whole(params, chunks::SKIP_ROWS, u32::MAX)?.unwrap_or(0) as usize,
-            rows: whole(params, chunks::ROWS, u32::MAX)?.map(|count| count as usize),
-            time: whole(params, chunks::TIME_US, u32::MAX)?.map(|us| Duration::from_micros(us.into())),
-        };
+        let part = TableChunk::read(|name| whole(params, name, u32::MAX))?;
         let request = TableRequest { document, content_type, filter, part };
         Ok(TaskRequest(Box::new(move |turn| self.run(&request, turn))))
     }
@@ -181,13 +170,12 @@ impl Handler for TableHandler {
 
 impl TableHandler {
     fn run(&self, request: &TableRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
-        let Part { skip, rows: count, time } = request.part;
+        let TableChunk { skip, rows: count, time } = request.part;
         let chunk_rows = self.inputs.chunk_rows(turn.has_independent_rows);
         if chunk_rows.is_none() && (skip > 0 || count.is_some()) {
             return Err(TaskError::Sent(format!(
-                "the model's rows may depend on each other, so its tables run whole: leave out {} and {}",
-                chunks::SKIP_ROWS,
-                chunks::ROWS
+                "the model's rows may depend on each other, so its tables run whole: leave out {}",
+                TableChunk::SELECTORS.join(" and ")
             )));
         }
         let begun = time.map(|time| (Instant::now(), time));
@@ -213,8 +201,8 @@ impl TableHandler {
         let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
         let mut outputs = vec![tensor.map_err(RunError::from)?];
         if done < rows.len() {
-            let progress = Parameter::Text(format!("{done}/{}", rows.len()));
-            outputs.push(report_tensor(chunks::PROGRESS, &progress).map_err(RunError::from)?);
+            let progress = Progress { done, total: rows.len() }.to_parameter();
+            outputs.push(report_tensor(Progress::PARAMETER, &progress).map_err(RunError::from)?);
         }
         Ok(outputs)
     }

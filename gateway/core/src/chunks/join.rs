@@ -4,16 +4,13 @@ use std::ops::Range;
 
 use lineside_balancer::InferReply;
 use lineside_wire::{
-    AlignedBuffer, Datatype, Parameter, Parameters, Task, Tensor, bytes_elements, bytes_tensor, into_payload,
-    score_report, split_tensors,
+    AlignedBuffer, Datatype, Parameters, Task, Tensor, bytes_elements, bytes_tensor, into_payload,
+    score_report::ScoreReport, split_tensors,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
 use super::split::{Kind, RankingOptions};
-
-/// Maximum number of scores that a node reports for one request.
-const SCORES_MAX: usize = 64;
 
 /// The reply to a chunk, and the rows that it is for.
 pub(super) type ChunkReply = (Range<usize>, InferReply);
@@ -156,19 +153,9 @@ fn ranked(chunks: &[Outputs], options: RankingOptions) -> Option<Ranking> {
 
 /// Merges a further chunk's scores, which a route's escalation rules use.
 fn add_scores(all: &mut Parameters, chunk: &Parameters) {
-    use score_report::{CONFIDENCE, INCOMPLETE, SCORES};
-    if let (Some(Parameter::Number(lowest)), Some(Parameter::Number(own))) =
-        (all.get_mut(CONFIDENCE), chunk.get(CONFIDENCE))
-    {
-        *lowest = f64::min(*lowest, *own);
-    }
-    if let (Some(Parameter::Text(scores)), Some(Parameter::Text(own))) =
-        (all.get_mut(SCORES), chunk.get(SCORES))
-    {
-        let each: Vec<&str> = scores.split(',').chain(own.split(',')).filter(|it| !it.is_empty()).collect();
-        let is_complete = each.len() <= SCORES_MAX && !each.contains(&INCOMPLETE);
-        let text = if is_complete { each.join(",") } else { INCOMPLETE.to_owned() };
-        *scores = text;
+    if let Some((earlier, own)) = ScoreReport::of(all).zip(ScoreReport::of(chunk)) {
+        let (name, value) = earlier.and(own).into_parameter();
+        all.insert(name.to_owned(), value);
     }
 }
 

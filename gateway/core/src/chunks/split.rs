@@ -1,9 +1,11 @@
 //! Splits a request into chunks, sized by the run times of the earlier ones. Pure.
 
+use std::time::Duration;
 use std::{num::NonZeroUsize, ops::Range};
 
 use bytes::Bytes;
 use lineside_balancer::{InferCall, InferReply};
+use lineside_wire::chunks::{Progress, TableChunk};
 use lineside_wire::{
     ModelInfo, ModelVersion, Parameter, PayloadBuilder, Task, TaskInfo, TaskSpec, TensorHeader,
     bytes_elements, chunks, split_pieces,
@@ -35,7 +37,7 @@ const FIRST_TEXTS: Size = Size { rows: 4, bytes: 4 << 10 };
 const GROWTH_MAX: u64 = 8;
 
 /// How long a table's first chunk runs, in microseconds. It is longer than others, since each reads the whole table.
-const TABLE_TIME_US: i64 = 500_000;
+const TABLE_TIME: Duration = Duration::from_millis(500);
 
 /// The length prefix of an element of a BYTES tensor.
 const LENGTH_BYTES: usize = size_of::<u32>();
@@ -212,13 +214,11 @@ impl Splitter {
                 call.params.inputs[0].byte_length = call.payload.length() as u64;
             }
             Source::Table => {
-                let parameters = &mut call.params.parameters;
-                if start == 0 {
-                    parameters.insert(chunks::TIME_US.to_owned(), Parameter::Integer(TABLE_TIME_US));
-                } else {
-                    parameters.insert(chunks::SKIP_ROWS.to_owned(), Parameter::Unsigned(start as u64));
-                    parameters.insert(chunks::ROWS.to_owned(), Parameter::Unsigned(rows as u64));
-                }
+                let chunk = match start {
+                    0 => TableChunk { time: Some(TABLE_TIME), ..TableChunk::default() },
+                    skip => TableChunk { skip, rows: Some(rows), time: None },
+                };
+                chunk.write(&mut call.params.parameters);
             }
         }
         self.rest.start += rows;
@@ -229,7 +229,8 @@ impl Splitter {
     pub(super) fn finished(&mut self, chunk: &Chunk, reply: &mut InferReply) -> Option<Range<usize>> {
         if self.kind == Kind::Table && chunk.rows.start == 0 {
             // Malformed progress counts as no rows, which fails the join: a partial table never passes as complete.
-            self.rest = rest_of_table(&reply.result.parameters.remove(chunks::PROGRESS)?).unwrap_or(0..0);
+            let Progress { done, total } = Progress::take(&mut reply.result.parameters)?;
+            self.rest = done..total;
             self.size.rows = self.rest.start;
             return Some(0..self.rest.start);
         }
@@ -296,12 +297,6 @@ fn texts(call: &mut InferCall, kind: Kind, ranking: &mut RankingOptions) -> Opti
     };
     let rows = texts.len();
     Some((Source::Texts { object, key, texts }, rows))
-}
-
-fn rest_of_table(progress: &Parameter) -> Option<Range<usize>> {
-    let Parameter::Text(progress) = progress else { return None };
-    let (done, all) = progress.split_once('/')?;
-    Some(done.parse::<NonZeroUsize>().ok()?.get()..all.parse::<usize>().ok()?)
 }
 
 fn number(parameter: &Parameter) -> Option<f32> {

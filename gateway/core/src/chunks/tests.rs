@@ -445,9 +445,9 @@ async fn a_table_fails_if_one_of_its_chunks_does() {
             Some(Parameter::Unsigned(count)) => Some(*count),
             _ => None,
         };
-        let (skip, count) = (given(chunks::SKIP_ROWS).unwrap_or(0), given(chunks::ROWS).unwrap_or(3));
-        if call.params.parameters.contains_key(chunks::TIME_US) {
-            reply.result.parameters.insert(chunks::PROGRESS.to_owned(), Parameter::Text("3/10".to_owned()));
+        let (skip, count) = (given("chunk_skip_rows").unwrap_or(0), given("chunk_rows").unwrap_or(3));
+        if call.params.parameters.contains_key("chunk_time_us") {
+            reply.result.parameters.insert("chunk_progress".to_owned(), Parameter::Text("3/10".to_owned()));
         }
         let verdict = if skip == 3 { "NIO" } else { "IO" };
         Ok(predicting(reply, &json!({"rows": Vec::from_iter(skip..skip + count), "verdict": verdict})))

@@ -8,13 +8,13 @@ use std::ops::{Not, Range};
 
 use lineside_node_repository::settings::SettingError;
 use lineside_wire::Tensor;
+use lineside_wire::score_report::ScoreReport;
 use serde::Serialize;
 
 use super::{Classifier, Classify, ClassifyRequest};
 use crate::{
     context::TaskContext,
     error::TaskError,
-    report::Report,
     scores::{Activation, Scoring, best_first, top},
     text::{
         TEXTS_MAX, prepare_each,
@@ -112,7 +112,7 @@ impl EntityHead {
             let threshold = request.threshold.or(self.threshold).unwrap_or(0.0);
             let merged: Vec<_> = of_texts.into_iter().map(merge).collect();
             let scores = merged.iter().flatten().map(|entity| entity.score);
-            let report = request.report.band.map(|band| Report::scores(scores, band));
+            let report = request.report.band.map(|band| ScoreReport::scores(scores, band));
             let result = |((entities, text), truncated): ((Vec<_>, _), _)| {
                 let mut entities = with_texts(entities, String::as_str(text));
                 entities.retain(|entity| threshold <= entity.score);

@@ -3,6 +3,7 @@
 use std::ops::Not;
 
 use lineside_node_repository::{scan::FinalActivation, settings::SettingError};
+use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{TaskOutput, Tensor};
 use serde::Serialize;
 
@@ -10,7 +11,7 @@ use super::{Classifier, Classify, ClassifyRequest, verdict::Judge};
 use crate::{
     context::TaskContext,
     error::TaskError,
-    report::{Report, confidence},
+    report::confidence,
     scores::{Activation, Scoring, best_first, top},
     text::prepare_each,
 };
@@ -96,6 +97,6 @@ impl LabelHead {
             };
             Ok(())
         })?;
-        turn.finish(|| request.respond(&results, lowest.map(Report::Confidence)))
+        turn.finish(|| request.respond(&results, lowest.map(ScoreReport::Confidence)))
     }
 }

@@ -1,6 +1,7 @@
 //! A score for each label. Pure.
 
 use lineside_node_repository::{scan::FinalActivation, settings::SettingError};
+use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{
     TaskOutput, TensorSpec,
     prediction::{Label, Prediction},
@@ -8,7 +9,7 @@ use lineside_wire::{
 
 use super::{Options, Output, settings::Predict, verdict::Judge};
 use crate::{
-    report::{Report, confidence},
+    report::confidence,
     scores::{Activation, Scoring, best_first, is_probability, top},
 };
 
@@ -109,10 +110,10 @@ impl Classifier {
         TaskOutput { verdicts, scores: scores.to_owned(), ..labels }
     }
 
-    pub(super) fn report(&self, output: &Output) -> Report {
+    pub(super) fn report(&self, output: &Output) -> ScoreReport {
         let mut scores = output.values.clone();
         self.scoring.apply(&mut scores);
-        Report::Confidence(confidence(&scores, self.scoring.activation))
+        ScoreReport::Confidence(confidence(&scores, self.scoring.activation))
     }
 
     /// Learns from the output for a test image. Returns a warning.

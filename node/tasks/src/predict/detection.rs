@@ -3,6 +3,7 @@
 mod entry;
 
 use lineside_node_repository::settings::SettingError;
+use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{TaskOutput, prediction::Prediction};
 
 use self::entry::{Shape, detection};
@@ -20,7 +21,6 @@ use super::{
 };
 use crate::{
     fitting::ModelContext,
-    report::Report,
     scores::{Activation, Scoring},
 };
 
@@ -193,15 +193,15 @@ impl Detector {
     /// The scores within a band of the boxes that survive suppression, whatever the thresholds.
     ///
     /// It reads the outputs again, so that a weak box can neither change the response nor fail it.
-    pub(super) fn report(&self, outputs: &[Output], input: [u32; 2], band: [f32; 2]) -> Report {
+    pub(super) fn report(&self, outputs: &[Output], input: [u32; 2], band: [f32; 2]) -> ScoreReport {
         let Ok(mut found) = self.candidates(outputs, input, band[0]) else {
-            return Report::Scores(None);
+            return ScoreReport::Scores(None);
         };
         found.boxes.retain(|one| !one.is_inverted());
         // Models that need no NMS at their threshold do have weak duplicates below it.
         match self.suppress(&found, self.nms.or(Some(IOU_MAX)), ANSWERS_MAX as usize) {
-            (kept, false) => Report::scores(kept.iter().map(|one| one.score), band),
-            (_, true) => Report::Scores(None),
+            (kept, false) => ScoreReport::scores(kept.iter().map(|one| one.score), band),
+            (_, true) => ScoreReport::Scores(None),
         }
     }
 

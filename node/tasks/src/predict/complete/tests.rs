@@ -6,6 +6,7 @@ use std::{fs, path::Path};
 
 use lineside_node_repository::{Signature, scan::ScannedModel, settings::Folder};
 use lineside_wire::TensorSpec;
+use lineside_wire::score_report::ScoreReport;
 use serde_json::{Value, json};
 
 use super::*;
@@ -381,7 +382,7 @@ fn sparse_ultralytics_metadata_is_not_misread() {
 
 #[test]
 fn report_has_weak_boxes_but_not_the_duplicates_of_confident_ones() {
-    use crate::report::{Report, ReportRequest};
+    use crate::report::ReportRequest;
 
     let export = Export::ultralytics(&[("output0", &[1, 3, 6])], &[("task", "detect"), ("end2end", "True")]);
     let predictor = export.load("[verdict]").unwrap().2;
@@ -392,8 +393,12 @@ fn report_has_weak_boxes_but_not_the_duplicates_of_confident_ones() {
         let wanted = ReportRequest { confidence: true, band: Some([0.1, 0.25]) };
         predictor.report(&outputs, &predictor.input.geometry.place([128, 64]), wanted).unwrap()
     };
-    assert_eq!(report([40.0, 40.0, 50.0, 50.0, 0.15, 0.0]), Report::Scores(Some(vec![0.15])));
-    assert_eq!(report([40.0, 40.0, 50.0, 50.0, 0.05, 0.0]), Report::Scores(Some(Vec::new())));
-    assert_eq!(report([50.0, 50.0, 40.0, 40.0, 0.15, 0.0]), Report::Scores(Some(Vec::new())), "inverted");
-    assert_eq!(report([f32::NAN, 40.0, 50.0, 50.0, 0.15, 0.0]), Report::Scores(None));
+    assert_eq!(report([40.0, 40.0, 50.0, 50.0, 0.15, 0.0]), ScoreReport::Scores(Some(vec![0.15])));
+    assert_eq!(report([40.0, 40.0, 50.0, 50.0, 0.05, 0.0]), ScoreReport::Scores(Some(Vec::new())));
+    assert_eq!(
+        report([50.0, 50.0, 40.0, 40.0, 0.15, 0.0]),
+        ScoreReport::Scores(Some(Vec::new())),
+        "inverted"
+    );
+    assert_eq!(report([f32::NAN, 40.0, 50.0, 50.0, 0.15, 0.0]), ScoreReport::Scores(None));
 }

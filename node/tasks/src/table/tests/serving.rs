@@ -8,8 +8,9 @@ use lineside_node_repository::{
     settings::Folder,
 };
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
+use lineside_wire::chunks::TableChunk;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, Parameter, Tensor, TensorSpec, bytes_elements, bytes_tensor, chunks,
+    Datatype, Fault, FaultCode, Parameter, Tensor, TensorSpec, bytes_elements, bytes_tensor,
 };
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ use crate::{
     numbers::floats,
     origins::Origins,
     report::split_report,
-    table::{Inputs, Outputs, Part, ScoreFilter, Table, TableHandler, TableRequest},
+    table::{Inputs, Outputs, ScoreFilter, Table, TableHandler, TableRequest},
 };
 
 /// A model of two columns. `predict` gives the label and the numbers of a row.
@@ -132,7 +133,7 @@ fn request(table: &str) -> TableRequest {
         document,
         content_type: String::new(),
         filter: ScoreFilter::default(),
-        part: Part::default(),
+        part: TableChunk::default(),
     }
 }
 
@@ -152,20 +153,20 @@ fn a_gateway_gets_the_rows_of_its_chunk_and_learns_how_many_are_left() {
     let mut model = regressor(|row| (0, vec![row[0]]));
     let handler = model.load("").unwrap();
     let table = (0..2500).map(|row| format!("{row}.5,0")).collect::<Vec<_>>().join("\n");
-    let mut run = |part: Part| {
+    let mut run = |part: TableChunk| {
         let request = TableRequest { part, ..request(&table) };
         let outputs = handler.run(&request, &mut TaskContext::new(&mut model, &|| Ok(()))).ok()?;
         let (outputs, mut parameters) = split_report(&outputs);
         let json: Value = serde_json::from_slice(bytes_elements(&outputs[0].bytes, 1).unwrap()[0]).unwrap();
         let rows = json["rows"].as_array().unwrap();
-        Some((rows.len(), rows[0]["value"].as_f64().unwrap(), parameters.remove(chunks::PROGRESS)))
+        Some((rows.len(), rows[0]["value"].as_f64().unwrap(), parameters.remove("chunk_progress")))
     };
-    let within = |time| Part { time: Some(time), ..Part::default() };
+    let within = |time| TableChunk { time: Some(time), ..TableChunk::default() };
     assert_eq!(run(within(Duration::ZERO)), Some((1024, 0.5, Some(Parameter::Text("1024/2500".to_owned())))));
     assert_eq!(run(within(Duration::from_secs(3600))), Some((2500, 0.5, None)));
-    assert_eq!(run(Part { skip: 1024, rows: Some(1024), time: None }), Some((1024, 1024.5, None)));
-    assert_eq!(run(Part { skip: 2048, rows: Some(1024), time: None }), Some((452, 2048.5, None)));
-    assert_eq!(run(Part { skip: 2500, ..Part::default() }), None);
+    assert_eq!(run(TableChunk { skip: 1024, rows: Some(1024), time: None }), Some((1024, 1024.5, None)));
+    assert_eq!(run(TableChunk { skip: 2048, rows: Some(1024), time: None }), Some((452, 2048.5, None)));
+    assert_eq!(run(TableChunk { skip: 2500, ..TableChunk::default() }), None);
 }
 
 #[test]
