@@ -8,6 +8,7 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
+use lineside_wire::image_check::Cause;
 use lineside_wire::time::since_epoch;
 use lineside_wire::{
     PART_BYTES_MAX, RequestClient,
@@ -71,6 +72,8 @@ struct Current {
     prediction: Option<PredictionJson>,
     /// What the camera or the model said about its failure.
     failure: Option<(ErrorCode, String)>,
+    /// What the image check found, if it has failed.
+    image_check: Option<Cause>,
 }
 
 pub(crate) struct Driver {
@@ -270,6 +273,9 @@ impl Driver {
         number: u64,
         prediction: Result<ModelResponse, InspectError>,
     ) -> Result<Input, (ErrorCode, String)> {
+        if let Err(InspectError::ImageCheck(cause, _)) = prediction {
+            self.current.image_check = Some(cause);
+        }
         let ModelResponse { model_version, prediction } =
             prediction.map_err(|error| (error.code(), error.to_string()))?;
         self.current.model_version = model_version;
@@ -486,7 +492,10 @@ impl Driver {
         let error = outcome.error().map(|code| {
             // The deadline may have passed before the failure was seen.
             let message = current.failure.filter(|(seen, _)| *seen == code).map(|(_, message)| message);
-            Failure::new(code, message)
+            Failure {
+                image_check: current.image_check.filter(|_| code == ErrorCode::ImageCheck),
+                ..Failure::new(code, message)
+            }
         });
         let is_late = outcome.error() == Some(ErrorCode::Deadline);
         let judged_by = self.config.recipe(recipe);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
+use lineside_wire::image_check::Cause;
 use lineside_wire::{RequestClient, summary::PredictionJson};
 
 use crate::{
@@ -70,8 +71,8 @@ pub enum InspectError {
     #[error("{0}")]
     Deadline(String),
     /// The image is outside the limits of the model's image check.
-    #[error("{0}")]
-    ImageCheck(String),
+    #[error("{1}")]
+    ImageCheck(Cause, String),
     /// Anything else.
     #[error("{0}")]
     Failed(String),
@@ -83,7 +84,7 @@ impl InspectError {
             Self::Unavailable(_) => ErrorCode::ModelUnavailable,
             Self::Overloaded(_) => ErrorCode::Overloaded,
             Self::Deadline(_) => ErrorCode::Deadline,
-            Self::ImageCheck(_) => ErrorCode::ImageCheck,
+            Self::ImageCheck(..) => ErrorCode::ImageCheck,
             Self::Failed(_) => ErrorCode::InferenceFailed,
         }
     }
@@ -170,12 +171,15 @@ pub struct Failure {
     pub name: &'static str,
     /// What happened, for a person.
     pub message: String,
+    /// What was wrong with the image, if its check has failed.
+    #[serde(skip)]
+    pub image_check: Option<Cause>,
 }
 
 impl Failure {
     pub(crate) fn new(code: ErrorCode, message: Option<String>) -> Self {
         let message = message.unwrap_or_else(|| code.description().to_owned());
-        Self { code: code.number(), name: code.name(), message }
+        Self { code: code.number(), name: code.name(), message, image_check: None }
     }
 }
 

@@ -5,7 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::image_check::ImageReport;
+use crate::{
+    Fault, FaultCause, FaultCode,
+    image_check::{Cause, ImageReport},
+};
 
 /// How a model's warning begins if a missing setting keeps it from passing parts. `status` shows such warnings.
 pub const NO_OK: &str = "it gives no OK";
@@ -55,15 +58,22 @@ impl Doubts {
     ///
     /// # Errors
     /// The scores pass the part, but it is in doubt. The message has every cause, the decisive one first.
-    pub fn confirm(&self, passes: bool) -> Result<(), String> {
+    pub fn confirm(&self, passes: bool) -> Result<(), Fault> {
         let failure = self.image_check.and_then(|report| report.failure());
         let mut warnings = Vec::from_iter(&self.warnings);
         warnings.sort();
         if !passes || (failure.is_none() && !matches!(warnings[..], [Warning::Doubt(_), ..])) {
             return Ok(());
         }
-        let messages = failure.as_deref().into_iter().chain(warnings.into_iter().map(Warning::message));
-        Err(Vec::from_iter(messages).join("; "))
+        let cause = match (&failure, &warnings[..]) {
+            (Some(failure), _) => failure.cause,
+            (None, [Warning::Doubt(Doubt::Black), ..]) => Some(FaultCause::ImageCheck(Cause::TooDark)),
+            (None, [Warning::Doubt(Doubt::White), ..]) => Some(FaultCause::ImageCheck(Cause::TooBright)),
+            (None, _) => None,
+        };
+        let messages =
+            failure.iter().map(|failure| &*failure.message).chain(warnings.into_iter().map(Warning::message));
+        Err(Fault { cause, ..Fault::new(FaultCode::InvalidParams, Vec::from_iter(messages).join("; ")) })
     }
 }
 
@@ -135,7 +145,6 @@ impl Doubt {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image_check::Cause;
 
     #[test]
     fn every_doubt_survives_json_and_stops_only_a_pass() {
@@ -144,7 +153,9 @@ mod tests {
         for doubt in Doubt::ALL {
             let sent = Doubts { image_check: None, warnings: vec![note.clone(), Warning::Doubt(doubt)] };
             let doubts: Doubts = serde_json::from_str(&serde_json::to_string(&sent).unwrap()).unwrap();
-            assert_eq!(doubts.confirm(true), Err(format!("{}; a note", doubt.message())));
+            let fault = doubts.confirm(true).unwrap_err();
+            assert_eq!(fault.message, format!("{}; a note", doubt.message()));
+            assert_eq!(fault.cause, FaultCause::of_message(fault.code, &fault.message));
             assert_eq!(doubts.confirm(false), Ok(()));
         }
     }

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::FaultCause;
+
 /// Whether a failed call was executed. Failover is decided by this value, never by a guess.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -135,6 +137,8 @@ pub struct Fault {
     pub retryable: bool,
     /// How long to wait before a retry, in milliseconds, if known.
     pub retry_after_ms: Option<u64>,
+    /// What exactly was wrong, if that changes how the fault is handled.
+    pub cause: Option<FaultCause>,
 }
 
 impl Fault {
@@ -146,7 +150,13 @@ impl Fault {
             executed: code.executed(),
             retryable: code.retryable(),
             retry_after_ms: None,
+            cause: None,
         }
+    }
+
+    /// Creates an `INVALID_PARAMS` with a cause.
+    pub fn caused_by(cause: FaultCause, message: impl Into<String>) -> Self {
+        Self { cause: Some(cause), ..Self::new(FaultCode::InvalidParams, message) }
     }
 
     /// Sets how long the caller should wait before a retry, in milliseconds.

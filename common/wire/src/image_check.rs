@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, FaultCode};
+use crate::{Fault, FaultCause};
 
 /// The private PNG chunk that marks an image whose samples a station has scaled to 16 bits. It holds the camera's bit
 /// depth.
@@ -140,9 +140,9 @@ impl ImageLimits {
 }
 
 impl ImageReport {
-    /// The message of the fault that replaces a pass, if the check has failed.
+    /// The fault that replaces a pass, if the check has failed.
     #[must_use]
-    pub fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<Fault> {
         let (cause, limit) = self.cause.zip(self.limit).filter(|_| self.state == CheckState::Failed)?;
         let Measures { brightness, contrast, sharpness } = self.measures;
         let (measure, value, side, remedy) = match cause {
@@ -151,9 +151,12 @@ impl ImageReport {
             Cause::NoContrast => ("contrast", contrast, "min", "that the camera sees the part"),
             Cause::OutOfFocus => ("sharpness", sharpness, "min", "the focus, and that the lens is clean"),
         };
-        Some(format!(
-            "{FAILURE}{}: {measure} is {value}, and {side}_{measure} is {limit}; check {remedy}",
-            cause.words()
+        Some(Fault::caused_by(
+            FaultCause::ImageCheck(cause),
+            format!(
+                "{FAILURE}{}: {measure} is {value}, and {side}_{measure} is {limit}; check {remedy}",
+                cause.words()
+            ),
         ))
     }
 }
@@ -175,16 +178,21 @@ impl Cause {
 
     /// The cause in an error's message, if it is that of a failed check.
     #[must_use]
-    pub fn of_message(message: &str) -> Option<Self> {
+    pub(crate) fn of_message(message: &str) -> Option<Self> {
         let rest = message.strip_prefix(FAILURE)?;
         Self::ALL.into_iter().find(|cause| rest.starts_with(cause.words()))
     }
 }
 
-/// The cause, if this is the fault of a failed check.
-#[must_use]
-pub fn failure_cause(fault: &Fault) -> Option<Cause> {
-    Cause::of_message(&fault.message).filter(|_| fault.code == FaultCode::InvalidParams)
+impl Fault {
+    /// What was wrong with the image, if this is the fault of a failed check.
+    #[must_use]
+    pub const fn failed_image_check(&self) -> Option<Cause> {
+        match self.cause {
+            Some(FaultCause::ImageCheck(cause)) => Some(cause),
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -202,9 +210,10 @@ mod tests {
         [brightness, contrast, sharpness]: [f32; 3],
     ) -> (CheckState, Option<Cause>) {
         let report = limits.check(Measures { brightness, contrast, sharpness });
-        let fault = report.failure().map(|message| Fault::new(FaultCode::InvalidParams, message));
+        let fault = report.failure();
         let failed = report.cause.filter(|_| report.state == CheckState::Failed);
-        assert_eq!(fault.as_ref().and_then(failure_cause), failed);
+        assert_eq!(fault.as_ref().and_then(Fault::failed_image_check), failed);
+        assert_eq!(fault.and_then(|fault| Cause::of_message(&fault.message)), failed);
         (report.state, report.cause)
     }
 

@@ -250,7 +250,9 @@ impl<'a> Members<'a> {
                 let code =
                     FaultCode::from_number(error.code).ok_or(InvalidMessage::UnknownFault(error.code))?;
                 let ErrorData { executed, retryable, retry_after_ms } = error.data;
-                let fault = Fault { code, message: error.message, executed, retryable, retry_after_ms };
+                let cause = crate::FaultCause::of_message(code, &error.message);
+                let fault =
+                    Fault { code, message: error.message, executed, retryable, retry_after_ms, cause };
                 Message::Error {
                     id: required::<Option<_>>("id", self.id)?,
                     fault,

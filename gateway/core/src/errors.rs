@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use http::StatusCode;
 use lineside_balancer::CallError;
 use lineside_wire::{
-    Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId, image_check, versions::explain,
+    Executed, Fault, FaultCause, FaultCode, ModelInfo, ModelName, NodeId, versions::explain,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -165,6 +165,8 @@ pub struct Rejection {
     executed: Executed,
     retryable: bool,
     pub retry_after: Option<Duration>,
+    /// As in the fault.
+    pub cause: Option<FaultCause>,
     /// The node of the last attempt, for the response headers.
     pub node: Option<NodeId>,
     /// The number of attempts.
@@ -243,6 +245,7 @@ impl Rejection {
             allow: None,
             limit: None,
             prompt_field: None,
+            cause: None,
         }
     }
 
@@ -314,11 +317,7 @@ impl From<Fault> for Rejection {
         let default_wait = (status == StatusCode::SERVICE_UNAVAILABLE).then_some(Duration::from_secs(1));
         Self {
             status,
-            name: if image_check::failure_cause(&fault).is_some() {
-                "IMAGE_CHECK_FAILED"
-            } else {
-                fault.code.name()
-            },
+            name: if fault.failed_image_check().is_some() { "IMAGE_CHECK_FAILED" } else { fault.code.name() },
             message: fault.message.into(),
             executed: fault.executed,
             retryable: fault.retryable,
@@ -329,6 +328,7 @@ impl From<Fault> for Rejection {
             allow: None,
             limit: None,
             prompt_field: None,
+            cause: fault.cause,
         }
     }
 }

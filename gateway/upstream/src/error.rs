@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Fault, FaultCause, FaultCode};
 
 use crate::breaker::Health;
 
@@ -118,6 +118,7 @@ impl CallFailure {
     pub(crate) fn into_error(self, upstream: &str) -> UpstreamError {
         let retry_after_ms = self.retry_after.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
         let fault = Fault::new(self.code, format!("upstream {upstream} {}", self.text));
-        UpstreamError { failure: self.kind, fault: Fault { retry_after_ms, ..fault } }
+        let cause = (self.kind == UpstreamFailure::Context).then_some(FaultCause::ContextOverflow(None));
+        UpstreamError { failure: self.kind, fault: Fault { retry_after_ms, cause, ..fault } }
     }
 }

@@ -40,7 +40,6 @@ pub mod unsure;
 mod upstream;
 
 pub use call::{Forwarding, HOPS, UNSURE, UpstreamReply};
-pub use context_overflow::is_context_fault;
 pub use error::{UpstreamError, UpstreamFailure};
 #[doc(hidden)]
 pub use oip::fuzz_response;

@@ -12,7 +12,7 @@ use lineside_gateway::{
 use lineside_member_config::Config;
 use lineside_records::quality::{Part, Quality, Warning};
 use lineside_station::Inspection;
-use lineside_wire::{Diagnostic, ModelVersion, Severity, image_check::Cause};
+use lineside_wire::{Diagnostic, ModelVersion, Severity};
 use tokio::time::Instant;
 
 pub use self::baselines::BaselineWriter;
@@ -43,7 +43,7 @@ pub fn part(inspection: &Inspection) -> Part {
     let verdict = inspection.result.verdict();
     let version = inspection.model_version.as_ref().and_then(|version| version.parse().ok());
     let near = inspection.prediction.as_ref().and_then(|prediction| prediction.summary.near_limit);
-    let near_limit = near.or_else(|| Cause::of_message(&inspection.error.as_ref()?.message));
+    let near_limit = near.or_else(|| inspection.error.as_ref()?.image_check);
     Part { version: version.map(ModelVersion), verdict, score: inspection.score, near_limit }
 }
 

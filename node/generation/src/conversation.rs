@@ -98,6 +98,7 @@ impl Encoder<'_> {
     ) -> Result<Encoded, Fault> {
         let (text, position) = rendered.map_err(|error| match error {
             TemplateError::Cancelled => cancelled(),
+            TemplateError::TooLong => crate::request::context_overflow(None, error.to_string()),
             error => invalid(error.to_string()),
         })?;
         let has_text = |message: &ChatMessage| position == Position::Inside || !message.content.is_empty();

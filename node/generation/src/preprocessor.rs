@@ -340,7 +340,10 @@ impl Preprocessor {
 }
 
 fn context_exceeded(context: usize) -> Fault {
-    invalid(format!(
-        "the prompt has more than {context} tokens, and the model's context ends at {context}: shorten it"
-    ))
+    crate::request::context_overflow(
+        Some(context),
+        format!(
+            "the prompt has more than {context} tokens, and the model's context ends at {context}: shorten it"
+        ),
+    )
 }

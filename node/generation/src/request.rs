@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lineside_node_runtime::backend::Capacity;
-use lineside_wire::{Dropped, Fault, FaultCode, FinishReason, Sampling, ToolCall};
+use lineside_wire::{Dropped, Fault, FaultCause, FaultCode, FinishReason, Sampling, ToolCall};
 use serde_json::value::RawValue;
 
 use crate::{constraint::ResponseFormat, sampling::SamplerParams, tools::ToolChoice};
@@ -287,7 +287,10 @@ pub(crate) fn check_prompt(prompt: &Prompt) -> Result<(), Fault> {
         }
     };
     if bytes > PROMPT_BYTES_MAX {
-        return Err(invalid(format!("the prompt has {bytes} bytes: at most {PROMPT_BYTES_MAX} are allowed")));
+        return Err(context_overflow(
+            None,
+            format!("the prompt has {bytes} bytes: at most {PROMPT_BYTES_MAX} are allowed"),
+        ));
     }
     Ok(())
 }
@@ -307,9 +310,10 @@ pub(crate) fn completion_tokens_max(
     }
     let remaining = context.saturating_sub(prompt);
     if remaining == 0 {
-        return Err(invalid(format!(
-            "the prompt has {prompt} tokens, and the model's context ends at {context}: shorten it"
-        )));
+        return Err(context_overflow(
+            Some(context),
+            format!("the prompt has {prompt} tokens, and the model's context ends at {context}: shorten it"),
+        ));
     }
     // Most callers set no limit, and a model that repeats itself would otherwise take the whole KV cache.
     let half = cache.layout(cache.tokens / 2).slot_tokens;
@@ -319,6 +323,12 @@ pub(crate) fn completion_tokens_max(
 
 pub(crate) fn invalid(text: impl Into<String>) -> Fault {
     Fault::new(FaultCode::InvalidParams, text)
+}
+
+/// The fault for a prompt that is too long. `context` is the limit, if that is one in tokens.
+pub(crate) fn context_overflow(context: Option<usize>, text: String) -> Fault {
+    let tokens = context.and_then(|tokens| u32::try_from(tokens).ok()?.try_into().ok());
+    Fault::caused_by(FaultCause::ContextOverflow(tokens), text)
 }
 
 pub(crate) fn unreadable(error: &str) -> Fault {

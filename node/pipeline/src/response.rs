@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, mem::take};
 
 use lineside_wire::{
-    Datatype, Executed, Fault, FaultCode, ModelName, ModelVersion, Tensor,
+    Datatype, Executed, Fault, ModelName, ModelVersion, Tensor,
     doubt::{Doubt, Doubts, Warning},
     prediction::{Detection, Prediction},
 };
@@ -83,9 +83,9 @@ impl Run {
     pub(crate) fn response(&mut self) -> Result<Vec<u8>, Fault> {
         let reasons = self.reasons();
         let (doubts, checked_step) = self.doubts();
-        doubts.confirm(self.plan.has_verdict() && reasons.is_empty()).map_err(|message| {
+        doubts.confirm(self.plan.has_verdict() && reasons.is_empty()).map_err(|fault| {
             let step = checked_step.map(|step| format!(" (step {step:?})")).unwrap_or_default();
-            Fault { executed: Executed::Yes, ..Fault::new(FaultCode::InvalidParams, message + &step) }
+            Fault { executed: Executed::Yes, message: fault.message + &step, ..fault }
         })?;
         let boxes = self.listing.tree(take(&mut self.nodes), self.outcomes.len());
         for prediction in self.outcomes.iter_mut().filter_map(|outcome| outcome.result.as_mut()) {

@@ -110,7 +110,7 @@ impl Work<'_> {
             }
             Ok(Err(failure)) => {
                 // A call that was rejected before the model ran is not a sample of the run time.
-                if !matches!(failure, TaskError::Sent(_) | TaskError::Stopped(_)) {
+                if !matches!(failure, TaskError::Sent(_) | TaskError::Doubted(_) | TaskError::Stopped(_)) {
                     job.permit.record_run(took, 1);
                 }
                 self.fail(job, &self.fault(failure, !runs.is_empty()), &runs, took);
@@ -181,6 +181,7 @@ impl Work<'_> {
                 let fault = Fault::new(FaultCode::InvalidParams, reason);
                 Fault { executed: if ran { Executed::Yes } else { Executed::No }, ..fault }
             }
+            TaskError::Doubted(fault) => Fault { executed: Executed::Yes, ..fault },
             TaskError::Outputs(reason) => {
                 let text = format!("{name} ran, but its outputs do not fit its task: {reason}");
                 Fault::new(FaultCode::InferenceFailed, text)

@@ -8,6 +8,8 @@ use lineside_wire::{Fault, FaultCode};
 pub enum TaskError {
     /// What was sent cannot be used.
     Sent(String),
+    /// The scores pass the part, but its image is in doubt.
+    Doubted(Fault),
     /// The model failed.
     Run(RunError),
     /// The model's outputs are not what its settings say.

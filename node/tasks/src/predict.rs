@@ -266,7 +266,9 @@ impl Handler for Predictor {
                 warnings.push(format!("it fails on a black image of {width} x {height} pixels: {error}"));
                 return Ok(warnings);
             }
-            Err(TaskError::Sent(_) | TaskError::Outputs(_) | TaskError::Stopped(_)) => return Ok(warnings),
+            Err(
+                TaskError::Sent(_) | TaskError::Doubted(_) | TaskError::Outputs(_) | TaskError::Stopped(_),
+            ) => return Ok(warnings),
         };
         if let Decoder::Detection(detector) = &mut self.decoder {
             detector.has_ambiguous_labels |= detector.is_ambiguous(&outputs);
@@ -390,7 +392,7 @@ impl Predictor {
             let prediction = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
             doubts
                 .confirm(self.pass.is_some() && prediction.verdict == self.pass)
-                .map_err(TaskError::Sent)?;
+                .map_err(TaskError::Doubted)?;
             let json = Prediction { doubts, ..prediction }.to_json();
             report::attach(vec![predictions(&[json])?], self.report(&outputs, &placement, options.report))
         })

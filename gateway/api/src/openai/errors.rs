@@ -1,11 +1,8 @@
 //! Errors in OpenAI's format.
 
 use http::StatusCode;
-use lineside_gateway_core::{
-    errors::{PromptField, Rejection, invalid},
-    upstream::is_context_fault,
-};
-use lineside_wire::FaultCode;
+use lineside_gateway_core::errors::{PromptField, Rejection};
+use lineside_wire::{FaultCause, FaultCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -74,20 +71,8 @@ pub fn error_body(rejection: &Rejection) -> Vec<u8> {
 /// For a prompt that exceeds the context, returns a message with the strings that clients match: OpenAI's opening words
 /// for litellm, and the code for LangChain.
 fn context_message(rejection: &Rejection) -> Option<String> {
+    let Some(FaultCause::ContextOverflow(tokens)) = rejection.cause else { return None };
     let message = rejection.message();
-    // An upstream's error after status 200 counts as the caller's fault only if the prompt was too long.
-    let is_from_upstream = message.starts_with("upstream ")
-        && ["rejected the prompt as too long", "sent an error after status 200"]
-            .iter()
-            .any(|words| message.contains(words));
-    if rejection.name() != FaultCode::InvalidParams.name()
-        || !(is_from_upstream || is_context_fault(&invalid(message)))
-    {
-        return None;
-    }
-    // After the semicolon, a route's message gives the edge's context length, which is not the limit that was exceeded.
-    let own = message.split(';').next().and_then(|own| own.split_once("context ends at "));
-    let tokens = own.and_then(|(_, rest)| rest.split(':').next()?.parse::<u32>().ok());
     let length = tokens.map_or_else(|| "exceeded".to_owned(), |tokens| format!("{tokens} tokens"));
     Some(format!("This model's maximum context length is {length}: {message} ({CONTEXT_CODE})"))
 }
@@ -130,21 +115,25 @@ mod tests {
 
     #[test]
     fn a_prompt_that_is_too_long_has_the_code_and_words_of_openai() {
-        let error = |message: &str| {
-            let rejection = with_prompt_field(PromptField::Messages)(invalid(message).into());
+        let error = |fault: Fault| {
+            let rejection = with_prompt_field(PromptField::Messages)(fault.into());
             serde_json::from_slice::<Value>(&error_body(&rejection)).expect("JSON")["error"].take()
         };
-        for (message, length) in [
-            ("the prompt has 900 tokens, and the model's context ends at 512: shorten it", "512 tokens"),
-            ("upstream hq rejected the prompt as too long (status 400): no", "exceeded"),
+        for (message, tokens, length) in [
+            ("the prompt has 900 tokens, and the model's context ends at 512: shorten it", 512, "512 tokens"),
+            ("upstream hq rejected the prompt as too long (status 400): no", 0_u32, "exceeded"),
         ] {
             let expected = json!({
                 "message": format!("This model's maximum context length is {length}: {message} (context_length_exceeded)"),
                 "type": "invalid_request_error", "param": "messages", "code": "context_length_exceeded",
             });
-            assert_eq!(error(message), expected);
+            assert_eq!(
+                error(Fault::caused_by(FaultCause::ContextOverflow(tokens.try_into().ok()), message)),
+                expected
+            );
         }
-        let other = error("upstream hq rejected the request (status 400): no");
+        let other =
+            error(Fault::new(FaultCode::InvalidParams, "upstream hq rejected the request (status 400): no"));
         assert_eq!((&other["code"], &other["param"]), (&json!("invalid_params"), &Value::Null));
     }
 

@@ -142,11 +142,7 @@ impl Request {
     }
 
     fn failed<'a>(&'a self, fault: &'a Fault) -> Observation<'a> {
-        Observation {
-            error: Some(fault),
-            near_limit: image_check::failure_cause(fault),
-            ..self.without_result()
-        }
+        Observation { error: Some(fault), near_limit: fault.failed_image_check(), ..self.without_result() }
     }
 
     fn judged<'a>(

@@ -2,8 +2,8 @@
 
 use std::{slice, sync::Arc};
 
-use lineside_gateway_upstream::{UpstreamError, UpstreamFailure, config::Reason, is_context_fault};
-use lineside_wire::{Executed, Fault, FaultCode};
+use lineside_gateway_upstream::{UpstreamError, UpstreamFailure, config::Reason};
+use lineside_wire::{Executed, Fault, FaultCause, FaultCode};
 
 use super::{Route, Target};
 use crate::admission::egress::Egress;
@@ -49,7 +49,7 @@ impl From<UpstreamError> for Miss {
 
 /// Returns the reasons that a fault of the cluster gives to try a target. An invalid request gives none.
 fn reasons_of(fault: &Fault) -> &'static [Reason] {
-    if is_context_fault(fault) {
+    if let Some(FaultCause::ContextOverflow(_)) = fault.cause {
         return &[Reason::Context];
     }
     match fault.code {

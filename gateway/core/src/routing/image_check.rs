@@ -43,7 +43,7 @@ impl StandInCheck {
         let late =
             |_| Fault::new(FaultCode::DeadlineExceeded, "the request timed out before its image was checked");
         let measures = timeout_at(attempt.deadline, measured).await.map_err(late)?.map_err(invalid)?;
-        limits.check(measures).failure().map_or(Ok(()), |failure| Err(invalid(failure)))
+        limits.check(measures).failure().map_or(Ok(()), Err)
     }
 
     /// Rejects a target's pass where a check of crops is missing.

@@ -5,7 +5,7 @@ mod calls;
 #[path = "../../../../tests/fuzz/src/stable.rs"]
 mod stable;
 
-use lineside_wire::{Fault, FaultCode, FinishReason, GenerateParams, GeneratedEnd, GeneratedItem};
+use lineside_wire::{FinishReason, GenerateParams, GeneratedEnd, GeneratedItem};
 use serde_json::{Value, json};
 
 use super::{
@@ -15,11 +15,7 @@ use super::{
     fuzzing, models,
     request::{self, BUDGET_MAX_TOKENS, Target},
 };
-use crate::{
-    UpstreamFailure,
-    config::Protocol,
-    context_overflow::{is_context_error, is_context_fault},
-};
+use crate::{UpstreamFailure, config::Protocol, context_overflow::is_context_error};
 
 const OPENAI: Target<'_> = Target {
     protocol: Protocol::OpenAi,
@@ -390,14 +386,10 @@ fn context_errors_are_recognised() {
     ));
     assert!(!is_context_error(br#"{"error":{"message":"temperature must be at most 2"}}"#));
 
-    let is_context = |message: &str| is_context_fault(&Fault::new(FaultCode::InvalidParams, message));
-    // `node/generation` tests that nodes write them so.
     for message in [
         "the prompt has 900 tokens, and the model's context ends at 512: shorten it",
         "max_tokens is 600, and behind the prompt's 9 tokens the model's context of 512 has room for 503",
     ] {
-        assert!(is_context(message) && is_context_error(message.as_bytes()));
+        assert!(is_context_error(message.as_bytes()));
     }
-    assert!(!is_context("\"the prompt has the model's context ends at \" is not a message role"));
-    assert!(!is_context("max_tokens is 0: set it to at least 1, or leave it out"));
 }

@@ -6,7 +6,7 @@ use lineside_gateway::{GatewayRpc, worker_pool};
 use lineside_member_control::cluster::state::ClusterState;
 use lineside_node::DecodedImage;
 use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse};
-use lineside_wire::{Fault, FaultCode, Parameters, image_check};
+use lineside_wire::{Fault, FaultCode, Parameters};
 
 use super::{Directory, problems, recipe_result::Adjustment};
 
@@ -58,9 +58,9 @@ impl Inspector for GatewayInspector {
     }
 }
 
-fn classify(fault: Fault) -> InspectError {
-    if image_check::failure_cause(&fault).is_some() {
-        return InspectError::ImageCheck(fault.message);
+pub(super) fn classify(fault: Fault) -> InspectError {
+    if let Some(cause) = fault.failed_image_check() {
+        return InspectError::ImageCheck(cause, fault.message);
     }
     let Fault { code, message, .. } = fault;
     match code {

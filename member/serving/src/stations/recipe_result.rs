@@ -2,7 +2,6 @@
 
 use lineside_station::{InspectError, StationConfig};
 use lineside_wire::{
-    image_check::Cause,
     prediction::Prediction,
     summary::{PredictionJson, Summary},
 };
@@ -48,12 +47,10 @@ impl Adjustment {
             prediction.region = Some(region);
         }
         prediction.doubts.warnings.extend(self.warning.map(|warning| warning.to_owned().into()));
-        prediction.doubts.confirm(prediction.verdict.as_ref() == Some(&station.pass)).map_err(|message| {
-            match Cause::of_message(&message) {
-                Some(_) => InspectError::ImageCheck(message),
-                None => InspectError::Failed(message),
-            }
-        })?;
+        prediction
+            .doubts
+            .confirm(prediction.verdict.as_ref() == Some(&station.pass))
+            .map_err(super::inspector::classify)?;
         let PredictionJson { json, summary } =
             PredictionJson::parse(prediction.to_json().into()).map_err(unreadable)?;
         // The gateway knows these from elsewhere than the JSON.
@@ -104,7 +101,7 @@ mod tests {
         for (key, doubt) in [("image_check", check), ("warnings", json!([Doubt::Black.message()]))] {
             let nok = json!({"anomaly": {"score": 0.6, "threshold": 0.5}, "verdict": "NOK", key: doubt});
             let result = apply(&nok, Adjustment { threshold: Some(0.7), ..Adjustment::default() });
-            assert!(matches!(result, Err(InspectError::ImageCheck(_))), "{key}");
+            assert!(matches!(result, Err(InspectError::ImageCheck(..))), "{key}");
             assert_eq!(judged(&nok, 0.55), Some(("NOK".to_owned(), 0)));
         }
     }

@@ -224,7 +224,7 @@ async fn the_oldest_messages_are_dropped_where_the_caller_allows_it() {
     for (roles, may_drop) in [("suauauauauau", json!([])), ("uassssssssssu", json!(["messages"]))] {
         let messages: Vec<_> = roles.chars().map(message).collect();
         let run = Run::of(&model, chat("", &json!({"messages": messages, "may_drop": may_drop}))).await;
-        assert!(lineside_gateway_upstream::is_context_fault(&run.err().unwrap()), "{roles}");
+        assert!(crate::tests::is_context_overflow(&run.err().unwrap()), "{roles}");
     }
 }
 
@@ -269,6 +269,6 @@ async fn tokenizing_gives_the_prompt_of_the_generation() {
 
 #[test]
 fn a_template_that_expands_too_far_is_a_context_error() {
-    let fault = crate::request::invalid(crate::template::TemplateError::TooLong.to_string());
-    assert!(lineside_gateway_upstream::is_context_fault(&fault));
+    let fault = crate::request::context_overflow(None, crate::template::TemplateError::TooLong.to_string());
+    assert!(crate::tests::is_context_overflow(&fault));
 }
