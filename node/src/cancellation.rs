@@ -24,10 +24,7 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use lineside_mesh::Cancelled;
-use lineside_node_runtime::{
-    backend::{Stopper, guarded},
-    run_budget::CONTENDED,
-};
+use lineside_node_runtime::backend::{Stopper, guarded};
 use lineside_wire::{Executed, Fault, FaultCode, ModelName, NodeId, RunReport};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -254,7 +251,11 @@ pub(crate) const fn is_abandoned(fault: &Fault) -> bool {
 
 /// Returns the fault of a call that other runs have left no memory. An aborted run has no effect, so it may be repeated.
 pub(crate) fn lack_of_memory(name: &ModelName) -> Fault {
-    Fault::new(FaultCode::Busy, format!("{name} cannot run now: {CONTENDED}")).retry_after_ms(MEMORY_RETRY_MS)
+    Fault::new(
+        FaultCode::Busy,
+        format!("{name} cannot run now: {}", lineside_node_runtime::backend::RunError::Contended),
+    )
+    .retry_after_ms(MEMORY_RETRY_MS)
 }
 
 fn abandoned_fault(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Instant) -> Fault {

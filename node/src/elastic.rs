@@ -25,7 +25,7 @@ use lineside_node_repository::Signature;
 use lineside_node_runtime::{
     backend::{RunError, Session, Stopper},
     line::LinePermit,
-    run_budget::{Claim, Shortage},
+    run_budget::Claim,
 };
 use lineside_wire::Tensor;
 
@@ -206,7 +206,7 @@ impl Session for ElasticSession<'_> {
 }
 
 fn is_too_large(error: &RunError) -> bool {
-    Shortage::of(error) == Some(Shortage::TooLarge)
+    matches!(error, RunError::OverBudget { .. })
 }
 
 fn input_bytes(tensors: &[Tensor]) -> u64 {

@@ -205,7 +205,7 @@ pub trait Session: Send {
     /// succeeded. It is called again after a wait for memory.
     ///
     /// # Errors
-    /// A [shortage](crate::run_budget::Shortage) of memory.
+    /// [`RunError::OverBudget`] or [`RunError::Contended`].
     fn within_budget(&self, work: &mut dyn FnMut() -> bool) -> Result<(), RunError> {
         work();
         Ok(())
@@ -337,6 +337,16 @@ pub enum RunError {
     /// The model ran, but its outputs exceed the size limit of a response.
     #[error("the outputs have {bytes} bytes: at most {max} are sent")]
     TooLarge { bytes: u64, max: u32 },
+    /// The run exceeds the memory budget by itself. Both numbers are bytes.
+    #[error(
+"it needs more memory than one run may take (at least {} MiB, and the limit is {} MiB): send fewer rows or a \
+         smaller input, or raise node.run_memory_max",
+.needed.div_ceil(1 << 20), .limit >> 20
+)]
+    OverBudget { needed: u64, limit: u64 },
+    /// The run would fit without the other runs.
+    #[error("other runs hold the node's memory (node.run_memory_max)")]
+    Contended,
 }
 
 impl From<InvalidTensor> for RunError {

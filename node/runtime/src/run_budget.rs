@@ -44,35 +44,9 @@ const SMALL_RUN_BYTES: u64 = 4 * MIB;
 /// Smaller blocks are exempt too. Operators allocate them inside parallel loops, which an error cannot leave safely.
 const SMALL_BLOCK_BYTES: u64 = 64 << 10;
 
-/// The prefixes of the error messages. The text of a [`RunError`] is also exchanged with isolated
-/// processes.
-const TOO_LARGE: &str = "it needs more memory than one run may take";
-pub const CONTENDED: &str = "other runs hold the node's memory (node.run_memory_max)";
-
 thread_local! {
     /// The run on this thread.
     static ACCOUNT: RefCell<Option<Account>> = const { RefCell::new(None) };
-}
-
-/// Why a run did not get its memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Shortage {
-    /// The run exceeds its limit on its own.
-    TooLarge,
-    /// The run would fit without the other runs.
-    Contended,
-}
-
-impl Shortage {
-    /// Returns the shortage that an error of [`RunBudget::run`] reports, if any.
-    pub fn of(error: &RunError) -> Option<Self> {
-        match error {
-            RunError::Failed(text) if text.starts_with(TOO_LARGE) => Some(Self::TooLarge),
-            RunError::Failed(text) if text.starts_with(CONTENDED) => Some(Self::Contended),
-            _ => None,
-        }
-    }
 }
 
 /// Counts the memory of all runs. Only inspections may use its last quarter.
@@ -177,8 +151,8 @@ impl RunBudget {
     /// Calls `run` within the budget. The runs of a request that has made its `claim` must follow one another.
     ///
     /// # Errors
-    /// One for each [`Shortage`]. After [`Shortage::Contended`], the claim waits. Any other failure of `run` is the inner
-    /// result.
+    /// [`RunError::OverBudget`], or [`RunError::Contended`], after which the claim waits. Any other failure of `run`
+    /// is the inner result.
     pub fn run<T, E>(
         self: &Arc<Self>,
         is_line: bool,
@@ -189,15 +163,10 @@ impl RunBudget {
         let Some(needed) = needed.filter(|_| result.is_err()) else { return Ok(result) };
         let ceiling = self.ceiling(is_line);
         if ceiling < needed {
-            return Err(RunError::Failed(format!(
-                "{TOO_LARGE} (at least {} MiB, and the limit is {} MiB): send fewer rows or a smaller input, or \
-                 raise node.run_memory_max",
-                needed.div_ceil(MIB),
-                ceiling / MIB
-            )));
+            return Err(RunError::OverBudget { needed, limit: ceiling });
         }
         claim.make(self, is_line, needed);
-        Err(RunError::Failed(CONTENDED.to_owned()))
+        Err(RunError::Contended)
     }
 
     /// Returns how far a run may fill the budget.
@@ -346,14 +315,15 @@ mod tests {
     fn only_a_run_that_is_too_large_by_itself_fails_permanently() {
         let budget = RunBudget::new(Some(100 * MIB));
         let shortage = |is_line, blocks| budget.run(is_line, &Claim::default(), || allocates(blocks)).err();
-        let shortage = |is_line, blocks| shortage(is_line, blocks).map(|error| Shortage::of(&error).unwrap());
-        assert_eq!(
-            [shortage(false, &[40, 35]), shortage(false, &[40, 36])],
-            [None, Some(Shortage::TooLarge)]
-        );
+        let shortage = |is_line, blocks| {
+            shortage(is_line, blocks).map(|error| {
+                if matches!(error, RunError::OverBudget { .. }) { "too large" } else { "contended" }
+            })
+        };
+        assert_eq!([shortage(false, &[40, 35]), shortage(false, &[40, 36])], [None, Some("too large")]);
         let other = holding(&budget, 75);
-        assert_eq!(shortage(false, &[5]), Some(Shortage::Contended));
-        assert_eq!(shortage(false, &[76]), Some(Shortage::TooLarge));
+        assert_eq!(shortage(false, &[5]), Some("contended"));
+        assert_eq!(shortage(false, &[76]), Some("too large"));
         assert_eq!(
             [shortage(false, &[2, 2]), shortage(true, &[25])],
             [None, None],

@@ -10,7 +10,6 @@ use std::{
 use lineside_node_runtime::{
     backend::{RunError, STACK_BYTES, Session},
     measure::RunTime,
-    run_budget::Shortage,
 };
 use lineside_wire::{Limits, Tensor};
 use tracing::warn;
@@ -156,10 +155,15 @@ impl ElasticSession<'_> {
                 }
                 outputs
             }
-            Err(error) if Shortage::of(&error).is_some() => Some(Err(error)),
+
             // An unsplit run reports the error with the shapes and indices that the caller sent.
             Err(RunError::Failed(_) | RunError::TooLarge { .. }) => None,
-            Err(error @ (RunError::Stopped | RunError::Killed(_))) => Some(Err(error)),
+            Err(
+                error @ (RunError::Stopped
+                | RunError::Killed(_)
+                | RunError::OverBudget { .. }
+                | RunError::Contended),
+            ) => Some(Err(error)),
         }
     }
 

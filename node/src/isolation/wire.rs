@@ -122,6 +122,11 @@ pub(super) enum Outcome {
     Ran(Vec<TensorHeader>),
     Failed(String),
     Stopped,
+    OverBudget {
+        needed: u64,
+        limit: u64,
+    },
+    Contended,
     TooLarge {
         bytes: u64,
         max: u32,
@@ -174,6 +179,8 @@ pub(super) fn send_run_response(to: impl Write, ran: Result<Vec<Tensor>, RunErro
             return send_response(to, &Outcome::Ran(headers), payload);
         }
         Err(RunError::Stopped) => Outcome::Stopped,
+        Err(RunError::OverBudget { needed, limit }) => Outcome::OverBudget { needed, limit },
+        Err(RunError::Contended) => Outcome::Contended,
         Err(RunError::TooLarge { bytes, max }) => Outcome::TooLarge { bytes, max },
         Err(RunError::Failed(reason) | RunError::Killed(reason)) => Outcome::Failed(reason),
     };
@@ -243,6 +250,8 @@ impl Received {
                 Ok(named.map(|(name, output)| Tensor { name, ..output }).collect())
             }
             Outcome::Failed(reason) => Err(RunError::Failed(reason)),
+            Outcome::OverBudget { needed, limit } => Err(RunError::OverBudget { needed, limit }),
+            Outcome::Contended => Err(RunError::Contended),
             Outcome::Stopped => Err(RunError::Stopped),
             Outcome::TooLarge { bytes, max } => Err(RunError::TooLarge { bytes, max }),
         })

@@ -12,7 +12,7 @@ use lineside_node_repository::settings::{Batching, BatchingMode, Execution, Opti
 use lineside_node_runtime::{
     backend::{Backend, OWN_POOLS_MAX, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
     measure::{self, Measurement},
-    run_budget::{Claim, RunBudget, Shortage},
+    run_budget::{Claim, RunBudget},
 };
 use lineside_testing::eventually;
 use lineside_wire::{AlignedBuffer, Datatype, Tensor};
@@ -142,7 +142,7 @@ fn a_run_above_its_budget_fails_by_name_and_its_session_serves_on() {
         outputs.map(|outputs| numbers(&outputs.unwrap()[0]))
     };
     let error = run(49, false).unwrap_err();
-    assert_eq!(Shortage::of(&error), Some(Shortage::TooLarge));
+    assert!(matches!(error, lineside_node_runtime::backend::RunError::OverBudget { .. }), "{error}");
     assert!(error.to_string().contains("at least 49 MiB, and the limit is 48 MiB"), "{error}");
     assert_eq!([run(47, false), run(1, false), run(49, true)], [(); 3].map(|()| Ok(vec![0.0])));
 }

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_node_runtime::{
-    backend::{RunError, Session, guarded},
-    run_budget::Shortage,
-};
+use lineside_node_runtime::backend::{RunError, Session, guarded};
 use lineside_node_tasks::{Run, TaskContext, TaskError};
 use lineside_wire::{Executed, Fault, FaultCode, InferResult, Parameter, RunReport, Tensor, into_payload};
 use tokio::time::Instant;
@@ -152,17 +149,15 @@ impl Work<'_> {
     pub(super) fn fault(self, failure: TaskError, ran: bool) -> Fault {
         let name = &self.resources.id.name;
         match failure {
-            TaskError::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => match Shortage::of(&error) {
-                None => {
-                    Fault::new(FaultCode::InferenceFailed, format!("{name} failed on this input: {error}"))
-                }
-                // `Maybe` has the caller try a node that may have more memory.
-                Some(Shortage::TooLarge) => {
-                    let text = format!("{name} cannot run this input: {error}");
-                    Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::LimitExceeded, text) }
-                }
-                Some(_) => lack_of_memory(name),
-            },
+            TaskError::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => {
+                Fault::new(FaultCode::InferenceFailed, format!("{name} failed on this input: {error}"))
+            }
+            // `Maybe` has the caller try a node that may have more memory.
+            TaskError::Run(error @ RunError::OverBudget { .. }) => {
+                let text = format!("{name} cannot run this input: {error}");
+                Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::LimitExceeded, text) }
+            }
+            TaskError::Run(RunError::Contended) => lack_of_memory(name),
             TaskError::Run(RunError::Killed(end)) => {
                 let version = self.resources.id.version;
                 warn!(model = %name, %version, end, "an input crashed the process of this isolated model");

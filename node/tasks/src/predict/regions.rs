@@ -169,7 +169,12 @@ impl Predictor {
         let rows: Vec<u64> = batches.iter().map(|batch| batch.len() as u64).collect();
         let is_batched = batches.len() < crops.len();
         let outputs = match turn.run_each(&inputs, &self.outputs, &rows) {
-            Err(TaskError::Run(RunError::Failed(_) | RunError::TooLarge { .. })) if is_batched => {
+            Err(TaskError::Run(
+                RunError::Failed(_)
+                | RunError::TooLarge { .. }
+                | RunError::OverBudget { .. }
+                | RunError::Contended,
+            )) if is_batched => {
                 return Ok(None);
             }
             outputs => outputs?,
