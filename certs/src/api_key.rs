@@ -144,7 +144,7 @@ mod tests {
             hash: ByteArray::new(key.hash()),
             name: "press-7".to_owned(),
             models: vec!["*".to_owned()],
-            methods: vec!["infer".to_owned()],
+            methods: vec!["infer".to_owned()].into(),
             expires: None,
             rate: None,
             burst: None,

@@ -237,7 +237,7 @@ fn api_key(id: u8, expires: Option<u64>) -> ApiKey {
         hash: [0xee; 32].into(),
         name: "press-7".to_owned(),
         models: vec!["defect*".to_owned(), "weld".to_owned()],
-        methods: vec!["infer".to_owned(), "models.*".to_owned()],
+        methods: vec!["infer".to_owned(), "models.*".to_owned()].into(),
         expires,
         rate: expires.map(|_| 5),
         burst: expires.map(|_| 20),

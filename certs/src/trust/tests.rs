@@ -145,7 +145,7 @@ fn api_key(id: u8, patterns: usize) -> ApiKey {
         hash: ByteArray::new([id; 32]),
         name: "press-7".to_owned(),
         models: vec!["*".to_owned(); patterns],
-        methods: vec!["infer".to_owned()],
+        methods: vec!["infer".to_owned()].into(),
         expires: None,
         rate: None,
         burst: None,

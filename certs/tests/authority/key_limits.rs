@@ -17,7 +17,7 @@ fn create(ca: &TestCa, rate: &str) -> ApiKeyId {
     let order = ApiKeyOrder {
         name: "shop".to_owned(),
         models,
-        methods,
+        methods: methods.into(),
         lifetime: None,
         rate: rate.parse().ok(),
         burst: None,
@@ -120,8 +120,14 @@ fn revisions_count_toward_the_size_of_the_keys() {
     let ca = TestCa::new();
     let add = |patterns: usize| {
         let (models, methods) = (vec!["m".repeat(128); patterns], vec!["infer".to_owned()]);
-        let order =
-            ApiKeyOrder { name: "shop".to_owned(), models, methods, lifetime: None, rate: None, burst: None };
+        let order = ApiKeyOrder {
+            name: "shop".to_owned(),
+            models,
+            methods: methods.into(),
+            lifetime: None,
+            rate: None,
+            burst: None,
+        };
         ca.authority.create_key("anna", &order, ca.now).ok().map(|key| key.id())
     };
     let ids: Vec<_> = [16, 1].into_iter().flat_map(|patterns| iter::from_fn(move || add(patterns))).collect();

@@ -77,12 +77,12 @@ pub async fn answer(
         }
     };
     let mut inference = ctx.into_inference()?.ignoring(&request.ignored);
-    inference.envelope.has_permit = true;
+    inference.envelope.due.permit = false;
     inference.set_head_start(head_start);
     reservation.grow(request.made)?;
-    let (request, own_id, wants) = request.into_parts();
+    let InferRequest { tensors, id: own_id, wants, .. } = request;
     *id = own_id;
-    let outcome = inference.infer(request).await;
+    let outcome = inference.infer(tensors).await;
     // The request has been freed. Release its reservation, so that the response can use the memory.
     drop(reservation);
     let inferred = outcome?;
@@ -129,9 +129,9 @@ pub fn generate<'a>(
         drop((models, body));
         let inference = ctx.inference()?;
         reservation.grow(request.made)?;
-        let (request, own_id, _) = request.into_parts();
+        let InferRequest { tensors, id: own_id, .. } = request;
         *id = own_id;
-        let outcome = inference.infer(request).await;
+        let outcome = inference.infer(tensors).await;
         drop(reservation);
         let inferred = outcome?;
         let form = if is_stream { Form::Event } else { Form::Object };
@@ -208,7 +208,7 @@ async fn read_raw(
     }
     let mut request = oip::raw_request(model, &body)?;
     // The nodes choose the version unless the client named one, because the model list may be stale.
-    request.params.version = target.version.is_some().then_some(model.version);
+    request.tensors.params.version = target.version.is_some().then_some(model.version);
     Ok(request)
 }
 

@@ -107,13 +107,12 @@ pub fn answer<'a>(
 /// # Errors
 /// The model takes no images, or the call fails.
 pub async fn of_image(
-    mut inference: Inference<'_>,
+    inference: Inference<'_>,
     id: &str,
     (name, version): (&str, Option<&str>),
     image: Bytes,
     parameters: Parameters,
 ) -> Result<Inspected, InferenceError> {
-    inference.envelope.is_station = true;
     let model = inference.task_model(name, version, TaskRoute::Predict)?;
     if model.spec.is_some_and(|spec| !spec.takes_image()) {
         return Err(invalid(format!("the model {name} takes no images")).into());

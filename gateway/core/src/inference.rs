@@ -9,6 +9,7 @@
 
 mod aliases;
 pub(crate) mod document;
+mod envelope;
 mod fields;
 mod generation;
 mod images;
@@ -36,17 +37,16 @@ use crate::{
         limit::{Allowances, Cost, RateLimited},
     },
     chunks::{LargeRequest, is_large},
-    cluster::deadline::shorter,
     dispatch::{InferenceError, Inferred, infer_on_cluster, note_timeouts},
-    errors::{REQUEST_TIMEOUT, name_timeout, shown_name},
+    errors::{name_timeout, shown_name},
     flight::Flight,
     gateway::{Gateway, shared::Shared},
     request_context::RequestState,
-    routing::escalation::Escalation,
     telemetry::{metrics::Outcome, observe},
     transport::upload::UploadTimes,
 };
 pub use aliases::effort_of_word;
+pub use envelope::{Due, Envelope, Requester};
 pub use fields::{FIELDS_MAX, Field, IgnoredFields, Treatment, check as check_fields, check_members};
 pub use generation::{
     FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel, split_tag,
@@ -56,80 +56,6 @@ pub use reasoning::first_token_of;
 pub use shared_fields::{MESSAGES_FIELDS, PROMPT_FIELDS, SHARED_FIELDS};
 pub use streaming::Preview;
 pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
-
-/// The request metadata that the transport supplies, from headers, gRPC metadata or the head of a frame.
-#[derive(Clone, Debug)]
-pub struct Envelope {
-    pub arrived: Instant,
-    /// The timeout that the client names outside the body.
-    pub timeout: Option<Duration>,
-    /// Replaces the gateway's default and maximum for a job, whose client does not wait.
-    pub job_timeout: Option<Duration>,
-    /// The deadline of the stream that carries the request.
-    pub stream_deadline: Option<Instant>,
-    /// Trace and affinity; over QUIC the whole context of the call.
-    pub context: CallContext,
-    /// Calls that the protocol has not charged yet: a further message of a stream is one.
-    pub unpaid_calls: u32,
-    /// Bytes that the protocol has not charged yet.
-    pub unpaid_bytes: u64,
-    /// Whether the model's rate limit was charged before the body was read, because the path names the model.
-    pub is_model_paid: bool,
-    /// Whether the protocol holds a permit for the request already, to bound the work of decoding it.
-    pub has_permit: bool,
-    /// Whether the body forbids upstreams.
-    pub is_local_only: bool,
-    /// Set for a job that escalates an unsure prediction to a target.
-    pub escalation: Option<Box<Escalation>>,
-    /// The part number that the client names outside the body.
-    pub part: Option<String>,
-    /// Whether the request is from a station.
-    pub is_station: bool,
-    /// Whether a part waits for the result, which gives the call line priority.
-    pub is_line: bool,
-}
-
-impl Envelope {
-    /// Creates an envelope with only an arrival time and a timeout, for a call that is already charged.
-    pub fn new(arrived: Instant, timeout: Option<Duration>) -> Self {
-        Self {
-            arrived,
-            timeout,
-            job_timeout: None,
-            stream_deadline: None,
-            context: CallContext::default(),
-            unpaid_calls: 0,
-            unpaid_bytes: 0,
-            is_model_paid: false,
-            has_permit: false,
-            is_local_only: false,
-            escalation: None,
-            part: None,
-            is_station: false,
-            is_line: false,
-        }
-    }
-
-    /// The setting that controls the request's timeout, for a message.
-    const fn timeout_setting(&self) -> &'static str {
-        if self.is_station {
-            "`deadline` of the station"
-        } else if self.job_timeout.is_some() {
-            "jobs.run_max"
-        } else {
-            REQUEST_TIMEOUT
-        }
-    }
-
-    /// Returns the request's deadline. `timeout` is the one that its body names.
-    pub fn deadline(&self, shared: &Shared, timeout: Option<Duration>) -> Instant {
-        if let Some(job_timeout) = self.job_timeout {
-            return self.arrived + timeout.map_or(job_timeout, |timeout| timeout.min(job_timeout));
-        }
-        let deadline = shared.deadline(self.arrived, shorter(self.timeout, timeout));
-        self.stream_deadline.map_or(deadline, |latest| latest.min(deadline))
-    }
-}
 
 /// Tensors for a model, with the scheduling options of the request's body.
 #[derive(Debug)]
@@ -150,6 +76,12 @@ impl TensorRequest {
     pub const fn new(params: InferParams, payload: PayloadBuilder) -> Self {
         Self { params, payload, timeout: None, priority: 0, session: None, affinity: None }
     }
+}
+
+/// A call that is charged to its rate limits, and counts as in flight until it is dropped.
+struct Admitted {
+    call: InferCall,
+    _permit: Option<Permit>,
 }
 
 /// The inference service, bound to one request.
@@ -214,12 +146,18 @@ impl<'a> Inference<'a> {
     /// # Errors
     /// The gateway rejects the request, or the call fails.
     pub async fn infer(mut self, request: TensorRequest) -> Result<Inferred, InferenceError> {
+        self.authorize(Some(request.params.model.as_str()))?;
+        let mut admitted = self.admit(request, 1)?;
+        self.call(&mut admitted).await
+    }
+
+    /// Admits an authorised request that holds this many `items`.
+    fn admit(&mut self, request: TensorRequest, items: u32) -> Result<Admitted, InferenceError> {
         let model = request.params.model.as_str();
-        self.authorize(Some(model))?;
-        self.charge(model, 1)?;
-        let _permit = self.permit_for(model)?;
-        let mut call = self.cluster_call(request);
-        self.call(&mut call).await
+        self.charge(model, items)?;
+        let enter = || self.shared().capacity.enter_for(self.caller.charged, || self.live(model));
+        let permit = self.envelope.due.permit.then(enter).transpose()?;
+        Ok(Admitted { call: self.cluster_call(request), _permit: permit })
     }
 
     fn authorize(&self, model: Option<&str>) -> Result<(), Fault> {
@@ -231,12 +169,12 @@ impl<'a> Inference<'a> {
 
     /// Charges a request that holds this many `items`, such as texts to embed. The first is the request's own call.
     fn charge(&mut self, model: &str, items: u32) -> Result<(), RateLimited> {
-        let Envelope { unpaid_calls: calls, unpaid_bytes: bytes, is_model_paid, .. } = self.envelope;
+        let Due { calls, bytes, model: is_model_due, .. } = self.envelope.due;
         let items = items.saturating_sub(1);
-        if is_model_paid && calls == 0 && items == 0 && bytes == 0 {
+        if !is_model_due && calls == 0 && items == 0 && bytes == 0 {
             return Ok(());
         }
-        let cost = Cost { calls, items, bytes, model: (!is_model_paid).then_some(model) };
+        let cost = Cost { calls, items, bytes, model: is_model_due.then_some(model) };
         let mut unreported = Allowances::default();
         let left = self.state.as_mut().map_or(&mut unreported, |state| &mut state.left);
         self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, left)
@@ -253,18 +191,12 @@ impl<'a> Inference<'a> {
     }
 
     fn permit(&self) -> Result<Option<Permit>, Fault> {
-        permit(self.shared(), self.caller, self.envelope.has_permit)
-    }
-
-    /// Takes a permit for a request that may have line priority.
-    fn permit_for(&self, model: &str) -> Result<Option<Permit>, Fault> {
-        let enter = || self.shared().capacity.enter_for(self.caller.charged, || self.live(model));
-        (!self.envelope.has_permit).then(enter).transpose()
+        self.envelope.due.permit.then(|| self.shared().capacity.enter(self.caller.charged)).transpose()
     }
 
     /// Returns `model`, or `None` for a job, which no part waits for.
     fn live<'m>(&self, model: &'m str) -> Option<&'m str> {
-        self.envelope.job_timeout.is_none().then_some(model)
+        (!self.envelope.requester.is_job()).then_some(model)
     }
 
     /// Combines a request with its envelope.
@@ -272,8 +204,8 @@ impl<'a> Inference<'a> {
         let TensorRequest { mut params, payload, timeout, priority, session, affinity } = request;
         let mut context = self.context(affinity);
         // Both replace what a client may have sent.
-        params.line =
-            self.envelope.is_line || self.shared().capacity.is_line(self.live(params.model.as_str()));
+        params.line = matches!(self.envelope.requester, Requester::Station)
+            || self.shared().capacity.is_line(self.live(params.model.as_str()));
         params.client = if params.line { 0 } else { self.transit.client() };
         context.mark = params.line.then_some(CallMark::Line);
         if priority != 0 {
@@ -291,11 +223,12 @@ impl<'a> Inference<'a> {
 
     /// Returns the timeouts of a call that may run in chunks. An explicit timeout limits the whole request.
     fn large_request(&self, call: &InferCall) -> LargeRequest<'_> {
-        let Envelope { arrived, timeout, job_timeout, stream_deadline, .. } = self.envelope;
+        let Envelope { arrived, timeout, stream_deadline, .. } = self.envelope;
+        let is_job = self.envelope.requester.is_job();
         let config = self.shared().config();
-        let is_named = timeout.is_some() || job_timeout.is_some() || stream_deadline.is_some();
+        let is_named = timeout.is_some() || is_job || stream_deadline.is_some();
         let latest = if is_named { call.deadline } else { arrived + config.chunked_deadline };
-        LargeRequest::new(call.deadline, config.deadline, latest, job_timeout.is_some(), &self.transit)
+        LargeRequest::new(call.deadline, config.deadline, latest, is_job, &self.transit)
     }
 
     async fn call_large(&self, call: &InferCall, begun: Instant) -> Result<Inferred, InferenceError> {
@@ -305,14 +238,14 @@ impl<'a> Inference<'a> {
         outcome
     }
 
-    /// Calls the cluster and the model's route, and counts and reports the outcome. The caller holds a permit.
-    async fn call(&self, call: &mut InferCall) -> Result<Inferred, InferenceError> {
+    /// Calls the cluster and the model's route, and counts and reports the outcome.
+    async fn call(&self, Admitted { call, .. }: &mut Admitted) -> Result<Inferred, InferenceError> {
         let shared = self.shared();
         let part = observe::take_part(&mut call.params.parameters)?;
         let begun = Instant::now();
         let _pending = shared.metrics.pending(&call.params.model);
         let route = shared.routing.route(call.params.model.as_str());
-        let mut outcome = match (&route, &self.envelope.escalation) {
+        let mut outcome = match (&route, self.envelope.requester.escalation()) {
             (None, None) if is_large(call) => Box::pin(self.call_large(call, begun)).await,
             (None, None) => {
                 let outcome = infer_on_cluster(&self.gateway.dispatcher, call, &self.transit).await;
@@ -342,12 +275,12 @@ impl<'a> Inference<'a> {
                 shared.metrics.inferred(Some(model), Outcome::Answered(&reply.report, begun.elapsed()));
             }
             Err(error) => {
-                name_timeout(&mut error.fault, self.envelope.timeout_setting());
+                name_timeout(&mut error.fault, self.envelope.requester.timeout_setting());
                 error.count(shared, model, route.is_some());
             }
         }
         // An escalation job concerns a part that has already been reported.
-        if observed::may_predict(&call.params) && self.envelope.escalation.is_none() {
+        if observed::may_predict(&call.params) && self.envelope.requester.escalation().is_none() {
             match &mut outcome {
                 Ok(inferred) => Box::pin(self.observe(call, part, inferred)).await,
                 Err(error) if error.is_known || route.is_some() => self.observe_error(call, part, error),
@@ -365,8 +298,4 @@ impl InferenceError {
         shared.metrics.inferred((self.is_known || has_route).then_some(model), outcome);
         tracing::debug!(%model, code = self.fault.code.name(), error = self.fault.message, "an inference failed");
     }
-}
-
-fn permit(shared: &Arc<Shared>, caller: &Caller, has_permit: bool) -> Result<Option<Permit>, Fault> {
-    (!has_permit).then(|| shared.capacity.enter(caller.charged)).transpose()
 }

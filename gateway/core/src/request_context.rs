@@ -25,7 +25,7 @@ use crate::{
     errors::{Rejection, shown_name},
     gateway::{Gateway, described_after, shared::Shared},
     inference::{
-        Envelope, IgnoredFields, Inference, Preview,
+        Due, Envelope, IgnoredFields, Inference, Preview, Requester,
         streaming::{Forwarder, STREAMED_BYTES_MIN},
     },
     json::encoding,
@@ -98,7 +98,7 @@ impl<'a> RequestContext<'a> {
     /// Returns the request's deadline. `timeout` is the one in its body.
     pub fn deadline(&self, timeout: Option<Duration>) -> Instant {
         let envelope =
-            Envelope { job_timeout: self.job_timeout, ..Envelope::new(self.state.arrived, self.timeout) };
+            Envelope { requester: self.requester(), ..Envelope::new(self.state.arrived, self.timeout) };
         let deadline = envelope.deadline(&self.gateway.shared, timeout);
         let upload = self.head.extensions.get::<UploadTimes>().filter(|_| timeout.is_none());
         upload.map_or(deadline, |upload| deadline + upload.extension)
@@ -134,16 +134,23 @@ impl<'a> RequestContext<'a> {
             .over_http(self.state))
     }
 
+    fn requester(&self) -> Requester {
+        self.job_timeout.map_or(Requester::Client, |timeout| Requester::Job {
+            timeout,
+            escalation: Escalation::of(&self.head.headers).map(Box::new),
+        })
+    }
+
     fn envelope(&self) -> Result<Envelope, Rejection> {
         let (traceparent, affinity) =
             (headers::traceparent(&self.head.headers), headers::affinity(&self.head.headers)?);
         Ok(Envelope {
             context: CallContext { traceparent, affinity, ..CallContext::default() },
-            job_timeout: self.job_timeout,
-            is_model_paid: self.is_model_paid,
+            requester: self.requester(),
+            due: Due { model: !self.is_model_paid, ..Due::USUAL },
             is_local_only: self.state.is_local_only,
             part: headers::part(&self.head.headers)?,
-            escalation: self.job_timeout.and_then(|_| Escalation::of(&self.head.headers)).map(Box::new),
+
             ..Envelope::new(self.state.arrived, self.timeout)
         })
     }

@@ -19,7 +19,7 @@ use lineside_gateway_core::{
     endpoints,
     flight::Flight,
     gateway::{Gateway, shared::Shared},
-    inference::{Envelope, Inference},
+    inference::{Due, Envelope, Inference},
     request_log::{CountedCall, LoggedRequest},
     telemetry::recent::RequestOutcome,
     transport::{body::Reservation, headers, shared_memory::Access},
@@ -210,9 +210,9 @@ impl CallState {
         let envelope = Envelope {
             stream_deadline,
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
-            unpaid_calls: calls,
+            due: Due { calls, bytes: message.bytes, ..Due::USUAL },
             part: self.part.clone(),
-            unpaid_bytes: message.bytes,
+
             ..Envelope::new(*arrived, self.timeout)
         };
         (logged, envelope)

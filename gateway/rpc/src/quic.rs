@@ -15,7 +15,7 @@ use lineside_gateway_core::{
     endpoints,
     errors::invalid,
     gateway::shared::Shared,
-    inference::{Envelope, GenerationRequest, Inference, TensorRequest},
+    inference::{Due, Envelope, GenerationRequest, Inference, Requester, TensorRequest},
     request_log::{CountedCall, LoggedRequest},
     routing::report::UpstreamReport,
     transport::headers::{AFFINITY_BYTES_MAX, new_request_id},
@@ -105,13 +105,14 @@ impl GatewayRpc {
         deadline: Instant,
     ) -> Result<(ModelVersion, PredictionJson), Fault> {
         let (shard, now) = (&self.shard, Instant::now());
-        let (is_line, name) = (station.is_some(), station.unwrap_or("heatmap"));
+        let (requester, name) =
+            station.map_or((Requester::Heatmap, "heatmap"), |name| (Requester::Station, name));
         let id = format!("{name}/{}", new_request_id().to_str().unwrap_or_default());
         let mut logged = LoggedRequest::new(id.clone(), endpoints::STATION, now);
         logged.is_for(model);
         let caller = Caller::internal(Who::Internal { owner: Owner::Loopback, is_operator: false });
         let timeout = deadline.saturating_duration_since(now);
-        let envelope = Envelope { has_permit: true, is_line, ..Envelope::new(now, Some(timeout)) };
+        let envelope = Envelope { requester, due: Due::WITHOUT_PERMIT, ..Envelope::new(now, Some(timeout)) };
         let (inference, version) =
             (Inference::new(&shard.gateway, &caller, envelope), version.map(|version| version.to_string()));
         match predict::of_image(inference, &id, (model, version.as_deref()), image, parameters).await {
@@ -295,9 +296,9 @@ fn begin(
     logged.is_for(model.as_str());
     context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
     let timeout = call.deadline.map(|deadline| deadline - call.arrived);
-    let unpaid_bytes = call.payload.len() as u64;
+    let due = Due { bytes: call.payload.len() as u64, ..Due::USUAL };
     let is_local_only = has_local_only(&call.params)?;
-    Ok((logged, Envelope { context, unpaid_bytes, is_local_only, ..Envelope::new(call.arrived, timeout) }))
+    Ok((logged, Envelope { context, due, is_local_only, ..Envelope::new(call.arrived, timeout) }))
 }
 
 /// Returns whether a call's params set `local_only`.

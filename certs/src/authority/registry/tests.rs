@@ -96,7 +96,7 @@ impl TestCa {
             hash: ByteArray::new([1; 32]),
             name: "press-7".to_owned(),
             models: vec!["*".to_owned()],
-            methods: vec!["infer".to_owned()],
+            methods: vec!["infer".to_owned()].into(),
             expires,
             rate: None,
             burst: None,

@@ -63,7 +63,7 @@ fn key(number: u64, pattern_bytes: usize) -> ApiKey {
         hash: ByteArray::new([0xee; 32]),
         name: "x".repeat(64),
         models: vec!["*".repeat(pattern_bytes)],
-        methods: vec!["infer".to_owned()],
+        methods: vec!["infer".to_owned()].into(),
         expires: Some(u64::MAX),
         rate: Some(u32::MAX),
         burst: Some(u32::MAX),

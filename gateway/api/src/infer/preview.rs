@@ -29,7 +29,7 @@ pub(super) async fn stream_body(
     };
     let gateway = ctx.gateway;
     let streamed = ctx.stream_body(json_bytes, |_, json| {
-        let (request, ..) = decode(gateway, target, json, placeholder(json_bytes..length)?)?.into_parts();
+        let request = decode(gateway, target, json, placeholder(json_bytes..length)?)?.tensors;
         Some(Preview::new(request, length - json_bytes))
     });
     streamed.await.map(|(body, reservation, head_start)| (body.into_bytes(), reservation, head_start))
@@ -45,6 +45,6 @@ fn decode(gateway: &Gateway, target: &Target<'_>, json: &[u8], binary: Bytes) ->
     // A raw BYTES or BOOL body is copied or scanned, so it cannot be previewed.
     model.inputs.first().filter(|input| !matches!(input.datatype, Datatype::Bytes | Datatype::Bool))?;
     let mut request = oip::raw_request(model, &binary).ok()?;
-    request.params.version = version;
+    request.tensors.params.version = version;
     Some(request)
 }

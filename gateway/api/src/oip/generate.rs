@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lineside_balancer::InferReply;
+use lineside_gateway_core::inference::TensorRequest;
 use lineside_gateway_core::json::bounded::Object;
 use lineside_wire::{
     Fault, InferParams, ModelInfo, ModelVersion, Parameters, PayloadBuilder, RANK_MAX, Shape, Tensor,
@@ -83,18 +84,8 @@ pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> R
     let params = InferParams { version, inputs, parameters, ..InferParams::new(model.name.clone()) };
     let made = payload.length();
     let wants = Wants::default();
-    Ok(InferRequest {
-        id,
-        params,
-        payload,
-        made,
-        wants,
-        timeout,
-        priority,
-        session,
-        affinity,
-        ignored: Default::default(),
-    })
+    let tensors = TensorRequest { params, payload, timeout, priority, session, affinity };
+    Ok(InferRequest { id, tensors, made, wants, ignored: Default::default() })
 }
 
 /// Removes the model's inputs from `fields`, and converts them to tensors.
@@ -283,19 +274,22 @@ mod tests {
         let body = r#"{"id":"7","text_input":"Wie viel?","gain":[1,2.5],"tone":"dry",
             "parameters":{"temperature":0.5,"timeout":1500,"stream":false}}"#;
         let request = parse(body.as_bytes(), &talk(), None).unwrap();
-        let shapes: Vec<_> = request.params.inputs.iter().map(|input| input.shape.clone()).collect();
+        let shapes: Vec<_> = request.tensors.params.inputs.iter().map(|input| input.shape.clone()).collect();
         assert_eq!(shapes, [[1, 1], [1, 2]]);
-        assert_eq!(request.params.parameters.keys().collect::<Vec<_>>(), ["stream", "temperature", "tone"]);
         assert_eq!(
-            (request.id.as_deref(), request.timeout.map(|time| time.as_micros())),
+            request.tensors.params.parameters.keys().collect::<Vec<_>>(),
+            ["stream", "temperature", "tone"]
+        );
+        assert_eq!(
+            (request.id.as_deref(), request.tensors.timeout.map(|time| time.as_micros())),
             (Some("7"), Some(1_500))
         );
         // As in Triton, an input may also be in `parameters`.
         let body = r#"{"text_input":"x","parameters":{"gain":[[1,2]]}}"#;
-        assert_eq!(parse(body.as_bytes(), &talk(), None).unwrap().params.inputs[1].shape, [1, 2]);
+        assert_eq!(parse(body.as_bytes(), &talk(), None).unwrap().tensors.params.inputs[1].shape, [1, 2]);
         let odd = model(vec![spec("id", Datatype::Int32, &[1]), spec("parameters", Datatype::Bool, &[])]);
         let request = parse(br#"{"id":7,"parameters":true}"#, &odd, Some(ModelVersion(3))).unwrap();
-        assert_eq!((request.id, request.params.inputs.len()), (None, 2));
+        assert_eq!((request.id, request.tensors.params.inputs.len()), (None, 2));
     }
 
     #[test]

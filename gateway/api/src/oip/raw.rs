@@ -1,6 +1,7 @@
 //! Raw requests, whose body is only one tensor's bytes.
 
 use bytes::Bytes;
+use lineside_gateway_core::inference::TensorRequest;
 use lineside_wire::{
     Datatype, Fault, InferParams, ModelInfo, PayloadBuilder, Tensor, TensorSpec, bytes_tensor,
 };
@@ -36,15 +37,13 @@ pub fn raw_request(model: &ModelInfo, body: &Bytes) -> Result<InferRequest, Faul
     payload.push(tensor.bytes);
     Ok(InferRequest {
         id: None,
-        params: InferParams { version: Some(model.version), inputs, ..InferParams::new(model.name.clone()) },
-        payload,
+        tensors: TensorRequest::new(
+            InferParams { version: Some(model.version), inputs, ..InferParams::new(model.name.clone()) },
+            payload,
+        ),
         made: 0,
         ignored: Default::default(),
         wants: Wants { form: Form::Binary, ..Wants::default() },
-        timeout: None,
-        priority: 0,
-        session: None,
-        affinity: None,
     })
 }
 

@@ -11,9 +11,7 @@ use lineside_gateway_core::{
         shared_memory::{Access, Destination, Place},
     },
 };
-use lineside_wire::{
-    Fault, InferParams, ModelName, ModelVersion, Parameter, Parameters, PayloadBuilder, TENSORS_MAX,
-};
+use lineside_wire::{Fault, InferParams, ModelName, ModelVersion, Parameter, Parameters, TENSORS_MAX};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
@@ -34,33 +32,15 @@ pub(super) const PARAMETERS_MAX: usize = 64;
 pub struct InferRequest {
     /// Echoed in the response.
     pub id: Option<String>,
-    /// The parameters of the call to the node.
-    pub params: InferParams,
-    /// The inputs' bytes.
-    pub payload: PayloadBuilder,
+    /// What the inference service takes.
+    pub tensors: TensorRequest,
     /// The bytes of the payload that were decoded from JSON or copied from shared memory, which the body's reservation
     /// does not cover.
     pub made: usize,
     /// The requested form of each output.
     pub wants: Wants,
-    /// The client's timeout, if it set one.
-    pub timeout: Option<Duration>,
-    /// 1 is the highest; 0 is the model's default.
-    pub priority: u8,
-    /// All calls of a session go to the same node.
-    pub session: Option<String>,
-    /// Calls with the same key go to the same node while it has capacity.
-    pub affinity: Option<String>,
     /// The request's fields that have no effect.
     pub ignored: IgnoredFields,
-}
-
-impl InferRequest {
-    /// Splits the request into the part for the inference service, and the id and output forms for the response.
-    pub fn into_parts(self) -> (TensorRequest, Option<String>, Wants) {
-        let Self { id, params, payload, wants, timeout, priority, session, affinity, .. } = self;
-        (TensorRequest { params, payload, timeout, priority, session, affinity }, id, wants)
-    }
 }
 
 /// The form in which an output is returned.
@@ -260,25 +240,16 @@ fn build_request(
     let binary = take_flag(&mut parameters, "binary_data_output")?;
     wants.form = form(Some(binary), envelope.encoding.as_deref()).map_err(invalid)?.unwrap_or_default();
     let Settings { timeout, priority, session, affinity } = Settings::take(&mut parameters)?;
-    Ok(InferRequest {
-        id: envelope.id,
-        params: InferParams {
-            version,
-            inputs: inputs.headers,
-            outputs,
-            parameters,
-            classification,
-            ..InferParams::new(model)
-        },
-        payload: inputs.payload,
-        made: inputs.allocated_bytes,
-        wants,
-        timeout,
-        priority,
-        session,
-        affinity,
-        ignored,
-    })
+    let params = InferParams {
+        version,
+        inputs: inputs.headers,
+        outputs,
+        parameters,
+        classification,
+        ..InferParams::new(model)
+    };
+    let tensors = TensorRequest { params, payload: inputs.payload, timeout, priority, session, affinity };
+    Ok(InferRequest { id: envelope.id, tensors, made: inputs.allocated_bytes, wants, ignored })
 }
 
 /// Returns the requested form, if any.

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use super::{
     Envelope, Inference, images,
     options::{GenerationOptions, Prompt},
-    permit,
     reasoning::ReasoningFilter,
     routed_text::RoutedText,
 };
@@ -242,14 +241,14 @@ impl Inference<'_> {
     pub fn generations(mut self, model: &ModelName, count: u32) -> Result<Generations, InferenceError> {
         self.authorize(Some(model.as_str()))?;
         self.charge(model.as_str(), count)?;
-        let Envelope { timeout, stream_deadline, has_permit, is_local_only, .. } = self.envelope;
+        let Envelope { timeout, stream_deadline, due, is_local_only, .. } = self.envelope;
         let left = stream_deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         Ok(Generations {
             gateway: Arc::clone(self.gateway),
             caller: self.caller.clone(),
-            has_permit,
+            needs_permit: due.permit,
             egress: self.caller.egress().forbid(is_local_only),
-            is_job: self.envelope.job_timeout.is_some(),
+            is_job: self.envelope.requester.is_job(),
             timeout: shorter(timeout, left),
             context: self.context(None),
         })
@@ -260,7 +259,7 @@ impl Inference<'_> {
 pub struct Generations {
     gateway: Arc<Gateway>,
     caller: Caller,
-    has_permit: bool,
+    needs_permit: bool,
     egress: Egress,
     is_job: bool,
     timeout: Option<Duration>,
@@ -276,7 +275,7 @@ impl Generations {
     pub fn start(&self, request: GenerationRequest) -> BoxFuture<'_, Result<Generation, InferenceError>> {
         Box::pin(async move {
             let shared = &self.gateway.shared;
-            let permit = permit(shared, &self.caller, self.has_permit)?;
+            let permit = self.needs_permit.then(|| shared.capacity.enter(self.caller.charged)).transpose()?;
             let GenerationRequest { params, prompt, conversation, rows, filter } = request;
             let has_images = images::has_images(&prompt)?;
             let (timeout, context) = (self.timeout, self.context.clone());

@@ -7,7 +7,7 @@ use http::HeaderValue;
 use lineside_balancer::InferCall;
 use lineside_wire::{
     Datatype, ExecutionInfo, Fault, FaultCode, InferParams, ModelName, ModelVersion, RequestClient, Task,
-    Verdict, image_check,
+    Verdict,
     summary::{PredictionView, Summary, VerdictWords},
 };
 
@@ -54,7 +54,7 @@ impl Inference<'_> {
         let document = element(&inferred.reply.payload);
         let is_unsure = inferred.flight.source.as_ref().is_some_and(|source| source.is_unsure);
         let (shared, models) = (Arc::clone(self.shared()), self.gateway.models_for(request.model.as_str()));
-        let (response_model, is_station) = (result.model.clone(), self.envelope.is_station);
+        let (response_model, is_station) = (result.model.clone(), self.envelope.requester.is_station());
         let (worst, summary) = worker_pool::run(document.len(), move || {
             let words = VerdictWords::of(&models, request.model.as_str(), version);
             let mut worst = Verdict::None;
@@ -90,8 +90,8 @@ impl Inference<'_> {
     /// Reports that a model which exists gave no prediction.
     pub(super) fn observe_error(&self, call: &InferCall, part: Option<String>, error: &InferenceError) {
         // The job will be retried, and its part would count twice.
-        let is_retried = self.envelope.job_timeout.is_some() && error.fault.retryable;
-        if is_retried || self.envelope.is_station {
+        let is_retried = self.envelope.requester.is_job() && error.fault.retryable;
+        if is_retried || self.envelope.requester.is_station() {
             return;
         }
         let name = call.params.model.as_str();

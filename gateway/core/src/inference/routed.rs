@@ -53,9 +53,9 @@ impl Inference<'_> {
 
         let egress =
             self.caller.egress().forbid(self.envelope.is_local_only).take(&mut call.params.parameters)?;
-        let is_job = self.envelope.job_timeout.is_some();
+        let is_job = self.envelope.requester.is_job();
         // The rare paths are boxed, so that they do not enlarge the future of every routed request.
-        if let Some(escalation) = &self.envelope.escalation {
+        if let Some(escalation) = self.envelope.requester.escalation() {
             let (attempt, request) = self.for_targets(route, call, egress);
             return Ok(shared(Box::pin(escalation.run(attempt, request)).await?));
         }
@@ -206,7 +206,7 @@ impl Inference<'_> {
         egress: Egress,
     ) -> (Attempt<'a>, PredictRequest<'a>) {
         let InferCall { params, payload, deadline, context } = call;
-        let is_job = self.envelope.job_timeout.is_some();
+        let is_job = self.envelope.requester.is_job();
         let attempt = Attempt {
             routing: &self.gateway.shared.routing,
             dispatcher: &self.gateway.dispatcher,

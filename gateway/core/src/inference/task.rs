@@ -193,12 +193,10 @@ impl Inference<'_> {
         input: TaskInput,
         room: Reservation,
     ) -> Result<TaskResponse, InferenceError> {
-        self.charge(model.name.as_str(), input.items)?;
-        let request = model.request(input);
-        let permit = self.permit_for(request.params.model.as_str())?;
-        let mut call = self.cluster_call(request);
-        let outcome = self.call(&mut call).await;
-        drop((call, permit, room));
+        let items = input.items;
+        let mut admitted = self.admit(model.request(input), items)?;
+        let outcome = self.call(&mut admitted).await;
+        drop((admitted, room));
         let Inferred { reply, room, flight, summary } = outcome?;
         let node = reply.report.node;
         let attempts = reply.report.attempts;

@@ -20,7 +20,7 @@ use lineside_gateway_core::{
     errors::{Rejection, has_run},
     flight::Flight,
     gateway::shared::Shared,
-    inference::{Envelope, IgnoredFields, Inference},
+    inference::{Due, Envelope, IgnoredFields, Inference},
     request_context::RequestContext,
     request_log::{CountedCall, LoggedRequest},
     transport::{base_url::BaseUrl, body::Reservation, headers, response::HttpResponse, upload::UploadTimes},
@@ -383,7 +383,7 @@ impl RpcContext<'_> {
         let envelope = Envelope {
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
             // Every call already holds a permit, whatever its method.
-            has_permit: true,
+            due: Due::WITHOUT_PERMIT,
             is_local_only: call.is_local_only,
             ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
         };
@@ -405,16 +405,16 @@ impl RpcContext<'_> {
             let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        logged.is_for(request.params.model.as_str());
+        logged.is_for(request.tensors.params.model.as_str());
         self.ignore(&request.ignored);
         let input_reservation = bodies.reserve(request.made)?;
         if request.wants.any_binary() {
             let text = "JSON-RPC carries no binary tensor data: ask for base64 (encoding), or use POST /v2/models/{model}/infer";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        let (request, id, wants) = request.into_parts();
+        let InferRequest { tensors, id, wants, .. } = request;
         logged.ids.body = id;
-        let outcome = self.inference(call, logged, &extra).infer(request).await;
+        let outcome = self.inference(call, logged, &extra).infer(tensors).await;
         let Inferred { reply, room: mut reservation, flight, .. } =
             outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
