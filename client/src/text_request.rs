@@ -217,6 +217,13 @@ impl TextRequest {
         self
     }
 
+    /// As [`InferRequest::via_gateway`](crate::InferRequest::via_gateway).
+    #[doc(hidden)]
+    pub fn via_gateway(mut self) -> Self {
+        self.context.mark = Some(lineside_wire::CallMark::ViaGateway);
+        self
+    }
+
     /// Sets the priority: 1 is the highest, 255 the lowest, and 128 the default.
     pub const fn priority(mut self, priority: u8) -> Self {
         self.context.priority = priority;

@@ -17,21 +17,15 @@ use lineside_gateway_api::{
     rerank::RerankRequest,
 };
 use lineside_gateway_core::{
-    admission::egress::mark,
-    endpoints::RerankApi,
-    inference::TaskRoute,
-    json::lenient::repair_surrogates,
-    routing::{report::CheckParams, truncated_format},
+    admission::egress::mark, endpoints::RerankApi, json::lenient::repair_surrogates,
+    routing::truncated_format,
 };
+use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},
-    methods::{
-        ById, Invite, OfMember, Params, generation,
-        json::{self, Json},
-        table::Method,
-    },
+    methods::{generation, json, table},
 };
-use lineside_wire::{BATCH_ENTRIES_MAX, ChangeParams, Fault, FaultCode, ModelParams, StatisticsParams};
+use lineside_wire::{BATCH_ENTRIES_MAX, gateway_method, method};
 use serde_json::value::RawValue;
 
 pub use oip::{oip, parse_fp32};
@@ -100,46 +94,16 @@ pub fn jsonrpc(bytes: &[u8]) {
 
 /// Decodes a call's params as its method would.
 fn dispatch(call: &Call<'_>) -> Outcome {
-    let method = Method::named(&call.method).ok_or_else(|| Fault::new(FaultCode::MethodNotFound, "none"))?;
-    let params = Json(call.params);
-    match method {
-        Method::Infer => drop(json::inference(call.params)?),
-        Method::GenerateText => drop(generation::text(call.params)?.2.prompt()?),
-        Method::Task(route) => {
-            let json = Bytes::from(call.params.map(|params| params.get().to_owned()).unwrap_or_default());
-            match route {
-                TaskRoute::Predict => drop(PredictRequest::parse(&json)?),
-                TaskRoute::Embed => drop(EmbeddingsRequest::parse(&json)?),
-                TaskRoute::Rerank => drop(RerankRequest::parse(&json, RerankApi::CohereV2)?),
-            }
-        }
-        Method::ModelsGet => drop(params.read::<ModelParams>()?),
-        Method::ModelsLoad | Method::ModelsUnload => drop(params.read::<ChangeParams>()?),
-        Method::ModelsStatistics => drop(params.read::<StatisticsParams>()?),
-        Method::Jobs(call) => drop(call.read(params.read()?)?),
-        Method::Records(method) => drop(method.read(&params)?),
-        Method::Manage(method) => drop(method.read(&params)?),
-        Method::Commissioning(method) => drop(method.read(&params)?),
-        Method::RequestsGet => drop(params.read::<ById>()?),
-        Method::Member(_) => {
-            let _: OfMember = params.read()?;
-        }
-        Method::TokensCreate => drop(params.read::<Invite>()?),
-        Method::UpstreamsCheck => drop(params.read::<CheckParams>()?),
-        Method::StationsTrigger => drop(params.read::<crate::stations::TriggerParams>()?),
-        Method::StationsSwitch => drop(params.read::<crate::stations::SwitchParams>()?),
-        Method::ModelsList
-        | Method::StationsList
-        | Method::UpstreamsList
-        | Method::GatewayActivity
-        | Method::GatewayWatch
-        | Method::RequestsList
-        | Method::ClusterMembers
-        | Method::ClusterStatus
-        | Method::ClusterWatch
-        | Method::Health
-        | Method::JobsSubscribe
-        | Method::Discover => {}
+    let text = || Bytes::from(call.params.map(|params| params.get().to_owned()).unwrap_or_default());
+    match &*call.method {
+        method::INFER => drop(json::inference(call.params)?),
+        method::GENERATE_TEXT => drop(generation::text(call.params)?.2.prompt()?),
+        gateway_method::PREDICT => drop(PredictRequest::parse(&text())?),
+        gateway_method::EMBED => drop(EmbeddingsRequest::parse(&text())?),
+        gateway_method::RERANK => drop(RerankRequest::parse(&text(), RerankApi::CohereV2)?),
+        method::JOBS_WATCH => drop(JobMethod::Watch.read(json::params(call.params)?)?),
+        method::JOBS_LIST => drop(JobMethod::List.read(json::params(call.params)?)?),
+        other => table::check_params(other, call.params)?,
     }
     json::result(&call.params)
 }

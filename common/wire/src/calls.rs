@@ -222,10 +222,11 @@ pub struct ModelInfo {
 
 /// The params of the methods about one model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelParams {
     /// The model's name.
     pub model: ModelName,
-    /// The version; `None` selects all versions.
+    /// The version. Without one, `models.get` selects the latest that is ready, and other methods all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
 }

@@ -9,10 +9,11 @@ use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TextModel, 
 /// The params of `models.load` and `models.unload` on a gateway, which forwards the call to the nodes. A node reads the
 /// first two fields, as [`ModelParams`](crate::ModelParams).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChangeParams {
     /// The model's name.
     pub model: ModelName,
-    /// The version; `None` selects all versions.
+    /// The version; default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
     /// The target nodes. An empty list selects every node that has the model in its repository.
@@ -132,11 +133,12 @@ pub struct ModelStatistics {
 
 /// The params of `models.statistics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatisticsParams {
-    /// The model; `None` selects all models.
+    /// The model's name; default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
-    /// The version; `None` selects all versions.
+    /// The version; default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
 }

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::admission::auth::{Caller, Permission};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{records::Record, services::Shard};
+use crate::{methods::Request, records::Record, services::Shard};
 pub use routes::answer;
 
 type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;
@@ -81,118 +82,145 @@ pub enum Call {
     Publish(PublishParams),
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OfStation {
+    /// The station's name.
     pub station: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OfVersion {
+    /// The model.
     pub model: ModelName,
+    /// Default: the newest that serves.
     pub version: Option<ModelVersion>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OfRecipe {
+    /// The station's name.
     pub station: String,
-    /// 0 for a station without `recipes`.
+    /// The recipe's number; default: 0, for a station without recipes.
     #[serde(default)]
     pub recipe: u16,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CopyParams {
+    /// The station's name.
     pub station: String,
+    /// The recipe that has them.
     pub from: u16,
+    /// The recipe that gets them.
     pub recipe: u16,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OfMember {
+    /// The name or id of a member with a gateway.
     pub member: String,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StationChange {
-    /// The keys of a `[[stations]]` table.
+    /// The keys of a `[[stations]]` table, without a command or a file.
     pub settings: Map<String, Value>,
-    /// The revision that is changed; `None` for a new station.
+    /// For an existing station, that of stations.settings.
     pub revision: Option<String>,
-    /// The camera's password. `None` keeps the stored one, and an empty string removes it.
+    /// The camera's password; default: the stored one, while address and member stay. An empty text removes it.
+    #[schemars(with = "Option<String>")]
     pub password: Option<Secret>,
-    /// The camera's certificate. `None` keeps the stored one, and an empty string removes it.
+    /// The camera's certificate as PEM, likewise.
+    #[schemars(with = "Option<String>")]
     pub certificate: Option<Secret>,
-    /// The id of the teaching result that becomes each recipe's model version, by recipe number.
+    /// By a recipe's number, the id of the taught result that becomes its version.
     #[serde(default)]
     pub taught: BTreeMap<String, String>,
-    /// Whether to apply the change even if a NOK becomes OK, or nothing was compared.
+    /// Applies it even if a NOK becomes OK, or there is no finished review.
     #[serde(default)]
     pub accept: bool,
-    /// Whether a review runs its comparison again.
+    /// Has a review compare anew, on the newest records.
     #[serde(default)]
     pub fresh: bool,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Removal {
+    /// The station's name.
     pub station: String,
+    /// That of stations.settings.
     pub revision: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("required" = ["station", "images", "label"]))]
 pub struct Labelling {
+    /// The station's name.
     pub station: String,
+    /// The recipe's number; default: 0, for a station without recipes.
     #[serde(default)]
     pub recipe: u16,
+    /// The ids of the images.
     pub images: Vec<String>,
-    /// The new label. `None` deletes the images, so the field is required.
+    /// Their new label. It is required, because null deletes them.
     #[serde(deserialize_with = "Option::deserialize")]
     pub label: Option<Label>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TeachParams {
+    /// The station's name.
     pub station: String,
+    /// The recipe's number; default: 0, for a station without recipes.
     #[serde(default)]
     pub recipe: u16,
+    /// The name that the model will have.
     pub model: ModelName,
-    /// The image region: `None` for the recipe's region, and empty for the whole image.
+    /// Left, top, right and bottom, in pixels. Empty for the whole image; default: the recipe's region.
     pub region: Option<Vec<u32>>,
+    /// As --size of `lineside models teach`.
     pub size: Option<u32>,
-    /// `None` leaves a check as the serving version has it, or at its default.
+    /// The surface check; default: as it serves, or on.
     pub surface: Option<bool>,
+    /// The colour check; default: as it serves, or on.
     pub colour: Option<bool>,
+    /// The presence check; default: as it serves, or on in a fixed position.
     pub presence: Option<bool>,
+    /// Also teaches the good images that lie far from all others.
     #[serde(default)]
     pub keep_odd: bool,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PublishParams {
+    /// The station's name.
     pub station: String,
+    /// The recipe's number; default: 0, for a station without recipes.
     #[serde(default)]
     pub recipe: u16,
+    /// A higher score fails; default: 0.5.
     pub threshold: Option<f64>,
-    /// Whether the model may replace one of the same name.
+    /// Needed if the cluster has a model of this name.
     #[serde(default)]
     pub replace: bool,
-    /// Whether it may pass known bad parts.
+    /// Needed if it passes known bad parts.
     #[serde(default)]
     pub accept: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum Label {
     Good,
     Bad,
@@ -208,15 +236,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Call {
-    pub(crate) async fn run(self, shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
-        if matches!(&self, Self::Publish(_))
-            || matches!(&self, Self::Apply(change) if !change.taught.is_empty())
-        {
-            shard.shared.auth.may(caller, Permission::Push, None)?;
-        }
-        backend(shard)?.call(self, engineer(shard, caller)).await
+/// Serves a commissioning method.
+pub(crate) async fn call(Request { shard, caller, .. }: Request<'_>, call: Call) -> Result<Value, Fault> {
+    if matches!(&call, Call::Publish(_)) || matches!(&call, Call::Apply(change) if !change.taught.is_empty())
+    {
+        shard.shared.auth.may(caller, Permission::Push, None)?;
     }
+    backend(shard)?.call(call, engineer(shard, caller)).await
 }
 
 fn backend(shard: &Shard) -> Result<Arc<dyn Commissioning>, Fault> {

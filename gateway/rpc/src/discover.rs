@@ -7,30 +7,34 @@ mod stations;
 
 use std::sync::LazyLock;
 
-use lineside_wire::FaultCode;
-use serde_json::{Map, Value, json};
+use lineside_gateway_core::json::schema;
+use lineside_wire::{Fault, FaultCode};
+use schemars::SchemaGenerator;
+use serde_json::{Map, Value, json, value::RawValue};
 
-use crate::methods::table::{MethodSpec, Param, Wire, rows};
+use crate::methods::{NoParams, Request, Wire, method::Method, table::rows};
 pub use stations::station_schemas;
 
 /// The version of OpenRPC that the document is written in.
 const OPENRPC: &str = "1.3.2";
 
-/// Returns the serialised OpenRPC document.
-pub fn document() -> &'static str {
+/// `rpc.discover`.
+pub(crate) async fn call(request: Request<'_>, _: NoParams) -> Result<Box<RawValue>, Fault> {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| build().to_string());
-    &DOCUMENT
+    let document = request.base()?.in_json(DOCUMENT.as_bytes()).unwrap_or_else(|| DOCUMENT.clone());
+    Ok(RawValue::from_string(document).expect("it was written as JSON"))
 }
 
 /// Adds the schemas of the request bodies of this crate's HTTP routes, for the OpenAPI document.
-pub fn add_request_schemas(generator: &mut schemars::SchemaGenerator) {
+pub fn add_request_schemas(generator: &mut SchemaGenerator) {
     generator.subschema_for::<crate::manage::login::Body>();
     generator.subschema_for::<crate::stations::SwitchBody>();
     generator.subschema_for::<crate::stations::TriggerBody>();
 }
 
 fn build() -> Value {
-    let methods: Vec<_> = rows().map(method).collect();
+    let mut of_params = schema::settings().for_deserialize().into_generator();
+    let methods: Vec<_> = rows().map(|row| method(row, &mut of_params)).collect();
     let errors: Map<_, _> =
         FaultCode::ALL.iter().map(|code| (code.name().to_owned(), error(*code))).collect();
     json!({
@@ -45,7 +49,7 @@ fn build() -> Value {
         },
         "servers": [server(Wire::Http), server(Wire::Socket)],
         "methods": methods,
-        "components": {"schemas": schemas::all(), "errors": errors},
+        "components": {"schemas": schemas::all(of_params), "errors": errors},
     })
 }
 
@@ -57,13 +61,13 @@ fn server(wire: Wire) -> Value {
     }
 }
 
-fn method(row: &MethodSpec) -> Value {
+fn method(row: &Method, schemas: &mut SchemaGenerator) -> Value {
     let mut method = json!({
         "name": row.name,
         "summary": row.summary,
         "paramStructure": "by-name",
-        "params": row.takes.iter().map(param).collect::<Vec<_>>(),
-        "result": {"name": "result", "schema": reference(row.gives)},
+        "params": row.params(schemas),
+        "result": {"name": "result", "schema": reference(row.result)},
         "errors": FaultCode::ALL
             .iter()
             .map(|code| json!({"$ref": format!("#/components/errors/{}", code.name())}))
@@ -74,15 +78,6 @@ fn method(row: &MethodSpec) -> Value {
         method["servers"] = servers.map(|wire| server(*wire)).collect();
     }
     method
-}
-
-fn param(param: &Param) -> Value {
-    json!({
-        "name": param.name,
-        "required": param.required,
-        "summary": param.summary,
-        "schema": reference(param.schema),
-    })
 }
 
 fn reference(schema: &str) -> Value {
@@ -135,10 +130,5 @@ mod tests {
             let code = FaultCode::ALL.iter().find(|code| code.name() == name).expect("a fault");
             assert_eq!(error["code"], code.number());
         }
-    }
-
-    #[test]
-    fn the_document_is_what_is_sent() {
-        assert_eq!(serde_json::from_str::<Value>(document()).expect("JSON"), build());
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! # Files
 //!
-//! - JSON-RPC method, on all three wires: a row in `methods/table.rs`.
+//! - JSON-RPC method, on all three wires: a function, and a row in `methods/table.rs`.
 //! - The web UI: `gateway/web/`, fed by `feed.rs`.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
@@ -15,6 +15,7 @@ pub mod commissioning;
 pub mod dependents;
 pub mod discover;
 pub mod feed;
+mod inspect;
 pub mod jsonrpc;
 pub mod manage;
 pub mod methods;

@@ -3,10 +3,9 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use bytes::Bytes;
-use lineside_gateway_api::predict;
 use lineside_gateway_core::{
     admission::{
-        auth::{Caller, Permission, Who},
+        auth::{Caller, Permission},
         egress::mark,
         limit::Cost,
     },
@@ -15,29 +14,25 @@ use lineside_gateway_core::{
     endpoints,
     errors::invalid,
     gateway::shared::Shared,
-    inference::{Due, Envelope, GenerationRequest, Inference, Requester, TensorRequest},
+    inference::{Due, Envelope, GenerationRequest, Inference, TensorRequest},
     request_log::{CountedCall, LoggedRequest},
     routing::report::UpstreamReport,
     transport::headers::{AFFINITY_BYTES_MAX, new_request_id},
 };
 use lineside_gateway_jobs::remote;
-use lineside_gateway_jobs::rpc::JobCall;
-use lineside_jobs::Owner;
 use lineside_mesh::{Incoming, NotSent, Responder, Served, Service};
 use lineside_wire::{
-    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, ModelVersion, PayloadBuilder, Role,
-    decode_part, method, summary::PredictionJson,
+    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, PayloadBuilder, Role, decode_part,
+    method,
 };
-use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    feed, methods,
+    feed,
     methods::{
-        Params, RpcCall, RpcResult, Work,
-        handlers::{EncodedParams, Handler, Request},
-        table::{self, Dispatch, MethodSpec, Wire},
+        method::{Bound, Function, Method, Request, Serve, Wire},
+        params::EncodedParams,
+        table,
     },
     services::{Services, Shard},
 };
@@ -47,16 +42,7 @@ use crate::{
 /// The member's service intercepts its own methods, such as `cluster.watch`, first.
 #[derive(Clone)]
 pub struct GatewayRpc {
-    shard: Arc<Shard>,
-}
-
-/// The params of a call as MessagePack.
-struct MessagePackParams<'a>(&'a Bytes);
-
-impl Params for MessagePackParams<'_> {
-    fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
-        decode_part(self.0)
-    }
+    pub(crate) shard: Arc<Shard>,
 }
 
 impl GatewayRpc {
@@ -89,42 +75,6 @@ impl GatewayRpc {
         feed::own_report(&self.shard.services)
     }
 
-    /// Runs a model on the image of a station of this process, and returns the JSON of `/predict`.
-    ///
-    /// Neither rate limits nor `in_flight_max` apply: a station has one inference at a time, and clients must not
-    /// starve it. Without a `station`, the inference is for a record's heat map, and has no line priority.
-    ///
-    /// # Errors
-    /// The model takes no images, or the call fails.
-    pub async fn inspect(
-        &self,
-        station: Option<&str>,
-        (model, version): (&str, Option<u64>),
-        image: Bytes,
-        parameters: lineside_wire::Parameters,
-        deadline: Instant,
-    ) -> Result<(ModelVersion, PredictionJson), Fault> {
-        let (shard, now) = (&self.shard, Instant::now());
-        let (requester, name) =
-            station.map_or((Requester::Heatmap, "heatmap"), |name| (Requester::Station, name));
-        let id = format!("{name}/{}", new_request_id().to_str().unwrap_or_default());
-        let mut logged = LoggedRequest::new(id.clone(), endpoints::STATION, now);
-        logged.is_for(model);
-        let caller = Caller::internal(Who::Internal { owner: Owner::Loopback, is_operator: false });
-        let timeout = deadline.saturating_duration_since(now);
-        let envelope = Envelope { requester, due: Due::WITHOUT_PERMIT, ..Envelope::new(now, Some(timeout)) };
-        let (inference, version) =
-            (Inference::new(&shard.gateway, &caller, envelope), version.map(|version| version.to_string()));
-        match predict::of_image(inference, &id, (model, version.as_deref()), image, parameters).await {
-            Ok(predict::Inspected { version, prediction, flight }) => {
-                logged.flight = Some(flight);
-                logged.end_as(&shard.shared, Ok(()));
-                Ok((version, prediction))
-            }
-            Err(error) => Err(failed(shard, logged, error)),
-        }
-    }
-
     /// Serves a forwarded request for the jobs that this gateway stores.
     fn local_jobs(&self, call: Incoming) -> Served {
         let shard = Arc::clone(&self.shard);
@@ -141,13 +91,6 @@ impl GatewayRpc {
                 }
                 Err(fault) => call.reply.fail(&fault, None),
             }
-        }))
-    }
-
-    fn jobs(&self, call: Incoming, counted: CountedCall, caller: &Caller, request: Box<JobCall>) -> Served {
-        let service = self.shard.job_service(caller);
-        Served::Later(Box::pin(async move {
-            finish(call, counted, request.call(&service).await.map(RpcResult::Jobs));
         }))
     }
 
@@ -214,47 +157,47 @@ impl GatewayRpc {
         }))
     }
 
-    fn work(&self, call: Incoming, counted: CountedCall, caller: Caller, work: Work) -> Served {
-        let shard = Arc::clone(&self.shard);
-        let client = caller.charged;
-        Served::Later(Box::pin(async move {
-            let _permit = match shard.shared.capacity.enter(client) {
-                Ok(permit) => permit,
-                Err(fault) => return fail(call.reply, counted, &fault),
-            };
-            let timeout = call.deadline.map(|deadline| deadline - call.arrived);
-            let deadline = work.deadline(&shard.shared, call.arrived, timeout);
-            finish(call, counted, methods::work(&shard, &caller, work, deadline).await);
-        }))
-    }
-
-    fn handle(
+    fn call(
         &self,
         call: Incoming,
         counted: CountedCall,
         caller: Caller,
-        row: &'static MethodSpec,
-        handler: Handler,
+        row: &'static Method,
+        function: &'static Function,
     ) -> Served {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
-            let (encoded, arrived) = (&call.params, call.arrived);
-            let deadline = shard.shared.deadline(arrived, call.deadline.map(|deadline| deadline - arrived));
+            let Incoming { params, arrived, deadline, reply, .. } = call;
             let outcome = async {
                 row.authorize(&shard.shared, &caller)?;
-                let _permit = shard.shared.capacity.enter(caller.charged)?;
-                let caller = &caller.local_only(has_local_only(encoded)?);
-                let params = EncodedParams::MessagePack(encoded);
-                let result = handler(Request { shard: &shard, caller, params, deadline }).await?;
-                Ok(result.seen_by(&shard.shared, caller))
+                let _permit = (function.bound != Bound::Unbounded)
+                    .then(|| shard.shared.capacity.enter(caller.charged))
+                    .transpose()?;
+                let request = Request {
+                    shard: &shard,
+                    caller: &caller.local_only(has_local_only(&params)?),
+                    begun: arrived,
+                    timeout: deadline.map(|deadline| deadline - arrived),
+                    headers: None,
+                    query: "",
+                };
+                function.call(request, EncodedParams::MessagePack(&params)).await
             }
             .await;
-            finish(call, counted, outcome);
+            if row.name == method::HEALTH {
+                counted.discard();
+            } else {
+                counted.end_as(outcome.as_ref());
+            }
+            match outcome {
+                Ok(output) => output.answer(reply),
+                Err(fault) => reply.fail(&fault, None),
+            }
         }))
     }
 
     /// Charges a call to its caller's rate limit, and returns the method's row and the caller.
-    fn admit(&self, call: &Incoming) -> Result<(&'static MethodSpec, Caller), Fault> {
+    fn admit(&self, call: &Incoming) -> Result<(&'static Method, Caller), Fault> {
         // The certificate alone identifies a peer, so its address is unused.
         let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
         let row = table::lookup(&call.method, Wire::Quic);
@@ -313,22 +256,10 @@ fn has_local_only(params: &Bytes) -> Result<bool, Fault> {
 }
 
 /// Logs a failed inference, and returns its fault.
-fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fault {
+pub(crate) fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fault {
     logged.failed(&error);
     logged.end_as::<()>(&shard.shared, Err(&error.fault));
     error.fault
-}
-
-fn finish(call: Incoming, counted: CountedCall, outcome: Result<RpcResult, Fault>) {
-    if call.method == method::HEALTH {
-        counted.discard();
-    } else {
-        counted.end_as(outcome.as_ref());
-    }
-    match outcome {
-        Ok(result) => call.reply.answer(&result, None, PayloadBuilder::new()),
-        Err(fault) => call.reply.fail(&fault, None),
-    }
 }
 
 fn fail(reply: Responder, counted: CountedCall, fault: &Fault) {
@@ -343,36 +274,16 @@ impl Service for GatewayRpc {
         }
         // A peer has a certificate, and no API key.
         let counted = CountedCall::new(&self.shard.shared, None);
-        let admitted = match self.admit(&call) {
-            Ok((row, caller)) => match row.dispatch {
-                Dispatch::Handler(handler) => return self.handle(call, counted, caller, row, handler),
-                Dispatch::Variant(method) => Ok((row, method, caller)),
+        let fault = match self.admit(&call) {
+            Ok((row, caller)) => match &row.serve {
+                Serve::Function(function) => return self.call(call, counted, caller, row, function),
+                Serve::Infer(_) => return self.infer(call, counted, caller),
+                Serve::Generate(_) => return self.generate(call, counted, caller),
+                Serve::Task(..) | Serve::Subscription(_) => table::unserved(row),
             },
-            Err(fault) => Err(fault),
+            Err(fault) => fault,
         };
-        let decoded = admitted.and_then(|(row, method, caller)| {
-            let decoded = methods::decode(
-                &self.shard.shared,
-                &caller,
-                method,
-                row.permission,
-                &MessagePackParams(&call.params),
-            )?;
-            let is_local_only =
-                matches!(decoded, RpcCall::Work(Work::TriggerStation(_))) && has_local_only(&call.params)?;
-            Ok((decoded, row, caller.local_only(is_local_only)))
-        });
-        let outcome = match decoded {
-            Ok((RpcCall::Query(query), ..)) => Ok(methods::answer_query(&self.shard, &query)),
-            Ok((RpcCall::Work(work), _, caller)) => return self.work(call, counted, caller, work),
-            Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, counted, &caller, request),
-            Ok((RpcCall::Ready(result), ..)) => Ok(*result),
-            Ok((RpcCall::Infer, _, caller)) => return self.infer(call, counted, caller),
-            Ok((RpcCall::Generate, _, caller)) => return self.generate(call, counted, caller),
-            Ok((RpcCall::Watch | RpcCall::Discover | RpcCall::Task(_), row, _)) => Err(table::unserved(row)),
-            Err(fault) => Err(fault),
-        };
-        finish(call, counted, outcome);
+        fail(call.reply, counted, &fault);
         Served::Done
     }
 }

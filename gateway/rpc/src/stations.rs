@@ -123,12 +123,15 @@ pub struct StationList {
 }
 
 /// The params of `stations.trigger`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TriggerParams {
+    /// The station's name.
     pub station: String,
+    /// Returned in the result; 1 to 128 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
+    /// Chooses the model of a station that has recipes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipe: Option<u16>,
     /// Who triggers. The gateway sets it, never the caller.
@@ -137,14 +140,15 @@ pub struct TriggerParams {
 }
 
 /// The params of `stations.switch`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwitchParams {
+    /// The station's name.
     pub station: String,
-    /// The member to activate. The default is the standby.
+    /// The member that shall be active; default: the standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Confirms that the member's models and settings are correct, and that an absent member is disconnected.
+    /// Confirms its models and settings, and that an absent member is disconnected. Needs stations.manage.
     #[serde(default)]
     pub force: bool,
 }
@@ -180,7 +184,8 @@ pub struct ImageHead {
 }
 
 /// The caller's identifier for a part.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[schemars(inline)]
 #[serde(untagged, expecting = "part must be a string, or a whole number that is not negative")]
 pub enum Part {
     Number(u64),

@@ -51,10 +51,10 @@ fn check_fault<T>(read: Result<T, Fault>) -> Option<T> {
 /// Checks a parsed request that had `binary` bytes of binary tensors.
 fn check_request(read: Result<InferRequest, Fault>, binary: usize) {
     let Some(request) = check_fault(read) else { return };
-    let lengths = request.params.inputs.iter().map(|input| input.byte_length).sum::<u64>();
+    let lengths = request.tensors.params.inputs.iter().map(|input| input.byte_length).sum::<u64>();
     assert_eq!(lengths, (request.made + binary) as u64);
-    let payload: Bytes = request.payload.into_chunks().concat().into();
-    let inputs = request.params.inputs;
+    let payload: Bytes = request.tensors.payload.into_chunks().concat().into();
+    let inputs = request.tensors.params.inputs;
     split_tensors(inputs.clone(), &payload).expect("shapes and bytes agree");
     round_trip(&inputs, &payload, request.id.as_deref(), &request.wants);
     for form in [Form::Json, Form::Binary, Form::Base64] {
@@ -77,8 +77,8 @@ fn round_trip(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants:
     let again = format!("{{\"inputs\":{outputs}}}");
     let again = oip::parse(again.as_bytes(), Bytes::from(response.binary.concat()), name(), None);
     let again = again.expect("an output can be an input");
-    assert_eq!(again.params.inputs, inputs);
-    assert_eq!(again.payload.into_chunks().concat(), payload[..]);
+    assert_eq!(again.tensors.params.inputs, inputs);
+    assert_eq!(again.tensors.payload.into_chunks().concat(), payload[..]);
 }
 
 fn reply(inputs: &[TensorHeader], payload: &Bytes) -> InferReply {
@@ -125,8 +125,8 @@ fn raw(body: &Bytes) {
         for shape in [&[-1, 3][..], &[-1, -1], &[2]] {
             let model = model(vec![spec("x", datatype, shape)]);
             let Some(request) = check_fault(oip::raw_request(&model, body)) else { continue };
-            let payload: Bytes = request.payload.into_chunks().concat().into();
-            split_tensors(request.params.inputs, &payload).expect("shapes and bytes agree");
+            let payload: Bytes = request.tensors.payload.into_chunks().concat().into();
+            split_tensors(request.tensors.params.inputs, &payload).expect("shapes and bytes agree");
         }
     }
 }
@@ -137,8 +137,8 @@ fn generate(body: &[u8]) {
     let mixed = vec![spec("x", Datatype::Bool, &[]), spec("id", Datatype::Int64, &[-1, -1])];
     for inputs in [talk, add, mixed] {
         let Some(request) = check_fault(oip::parse_generate(body, &model(inputs), None)) else { continue };
-        let payload: Bytes = request.payload.into_chunks().concat().into();
-        let inputs = request.params.inputs;
+        let payload: Bytes = request.tensors.payload.into_chunks().concat().into();
+        let inputs = request.tensors.params.inputs;
         split_tensors(inputs.clone(), &payload).expect("shapes and bytes agree");
         let written = check_fault(oip::write_generated(reply(&inputs, &payload), request.id.as_deref()));
         let written = written.expect("what was read from JSON can be written");

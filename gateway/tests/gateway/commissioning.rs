@@ -152,7 +152,11 @@ async fn only_an_engineer_for_all_models_reaches_the_member() {
 
     let ca = TestCa::new();
     let key = |name, methods: Vec<String>, models: &str| {
-        ca.key(&ApiKeyOrder { methods, models: vec![models.to_owned()], ..TestCa::order(name) })
+        ca.key(&ApiKeyOrder {
+            methods: methods.into(),
+            models: vec![models.to_owned()],
+            ..TestCa::order(name)
+        })
     };
     let denied = [
         key("wildcard", vec!["*".to_owned()], "*"),

@@ -33,7 +33,7 @@ impl TestCa {
         ApiKeyOrder {
             name: name.to_owned(),
             models: vec!["*".to_owned()],
-            methods: vec!["infer".to_owned(), "models.list".to_owned()],
+            methods: vec!["infer".to_owned(), "models.list".to_owned()].into(),
             lifetime: Some(API_KEY_LIFETIME),
             rate: None,
             burst: None,
@@ -66,7 +66,8 @@ async fn a_key_opens_the_gateway_to_what_it_says_and_nothing_else() {
     let gate = Gate::open();
     let ca = TestCa::new();
     let key = ca.key(&ApiKeyOrder { models: vec!["ech*".to_owned()], ..TestCa::order("press-7") });
-    let loader = ca.key(&ApiKeyOrder { methods: vec!["models.*".to_owned()], ..TestCa::order("loader") });
+    let loader =
+        ca.key(&ApiKeyOrder { methods: vec!["models.*".to_owned()].into(), ..TestCa::order("loader") });
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let bearer = format!("Bearer {key}");
@@ -258,7 +259,7 @@ async fn who_may_change_models_is_decided_by_the_setting() {
     for (control, let_in) in [(ModelControl::Open, true), (ModelControl::Off, false)] {
         let gate = Gate::with(GatewayConfig { model_control: control, ..config() });
         let ca = TestCa::new();
-        let key = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()], ..TestCa::order("operator") });
+        let key = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()].into(), ..TestCa::order("operator") });
         ca.publish_keys(&gate);
         let mut caller = gate.caller().await;
         for shown in [&[][..], &[("X-Api-Key", key.as_str())]] {

@@ -49,7 +49,7 @@ impl Management for FakeBackend {
             id: KEY.parse().unwrap(),
             name: "camera".to_owned(),
             models: vec![self.0.to_owned()],
-            methods: vec!["infer".to_owned()],
+            methods: vec!["infer".to_owned()].into(),
             created: Some(1),
             // A login may update no key that never expires.
             expires: Some(wall_clock().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3600),

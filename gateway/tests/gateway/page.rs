@@ -58,7 +58,11 @@ async fn a_key_in_a_websockets_protocol_is_a_key() {
     let gate = Gate::with(GatewayConfig { keys: lineside_gateway::KeysMode::Required, ..config() });
     let ca = TestCa::new();
     let methods = vec!["models.*".to_owned(), "member.cordon".to_owned()];
-    let key = ca.key(&ApiKeyOrder { methods, models: vec!["ec*".to_owned()], ..TestCa::order("panel") });
+    let key = ca.key(&ApiKeyOrder {
+        methods: methods.into(),
+        models: vec!["ec*".to_owned()],
+        ..TestCa::order("panel")
+    });
     ca.publish_keys(&gate);
     let mut socket = Socket::open_as_page(&gate, &key).await;
     socket.call("gateway.watch", &json!({})).await;
@@ -73,9 +77,9 @@ async fn a_key_in_a_websockets_protocol_is_a_key() {
 async fn orders_need_a_key_that_names_them() {
     let gate = Gate::open();
     let ca = TestCa::new();
-    let all = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()], ..TestCa::order("all") });
+    let all = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()].into(), ..TestCa::order("all") });
     let drainer =
-        ca.key(&ApiKeyOrder { methods: vec!["member.drain".to_owned()], ..TestCa::order("operator") });
+        ca.key(&ApiKeyOrder { methods: vec!["member.drain".to_owned()].into(), ..TestCa::order("operator") });
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let call = |method: &str| {

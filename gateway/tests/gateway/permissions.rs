@@ -66,7 +66,7 @@ async fn send(gate: &Gate, verb: &str, path: &str, key: Option<&str>) -> Reply {
 
 /// A key that allows this method alone.
 fn only(ca: &TestCa, method: &str) -> String {
-    ca.key(&ApiKeyOrder { methods: vec![method.to_owned()], ..TestCa::order(method) })
+    ca.key(&ApiKeyOrder { methods: vec![method.to_owned()].into(), ..TestCa::order(method) })
 }
 
 #[tokio::test]
@@ -153,7 +153,11 @@ async fn lists_have_no_model_that_the_key_may_not_use() {
     let gate = Gate::open();
     let ca = TestCa::new();
     let methods = ["models.list", "models.statistics"].map(str::to_owned).to_vec();
-    let key = ca.key(&ApiKeyOrder { models: vec!["ec*".to_owned()], methods, ..TestCa::order("press-7") });
+    let key = ca.key(&ApiKeyOrder {
+        models: vec!["ec*".to_owned()],
+        methods: methods.into(),
+        ..TestCa::order("press-7")
+    });
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     for method in ["models.list", "models.statistics"] {

@@ -189,7 +189,7 @@ impl TestGateway {
                        upstreams.check records records.correct keys.manage jobs.all stations.manage";
         let key = |name, models: &[&str]| {
             let models = models.iter().map(ToString::to_string).collect();
-            let methods = methods.split(' ').map(str::to_owned).collect();
+            let methods = methods.split(' ').map(str::to_owned).collect::<Vec<_>>().into();
             ca.key(&ApiKeyOrder { models, methods, ..TestCa::order(name) })
         };
         let (scoped, unscoped) = (key("paint-shop", &["own-*"]), key("operator", &["*"]));

@@ -459,7 +459,7 @@ async fn a_socket_may_no_more_than_its_key_may_now() {
     let order = ApiKeyOrder {
         name: "camera".to_owned(),
         models: vec!["add".to_owned()],
-        methods: vec!["infer".to_owned(), "cluster.watch".to_owned()],
+        methods: vec!["infer".to_owned(), "cluster.watch".to_owned()].into(),
         lifetime: None,
         rate: None,
         burst: None,

@@ -115,7 +115,7 @@ async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses()
         let methods = ["infer", "models.statistics", method].map(str::to_owned).to_vec();
         let order = ApiKeyOrder {
             models: vec![model.to_owned()],
-            methods,
+            methods: methods.into(),
             ..TestCa::order(&format!("{model}-{method}"))
         };
         let key = ca.key(&order);
@@ -150,7 +150,8 @@ async fn an_operator_switches_and_only_an_engineer_forces() {
     .into_iter()
     .enumerate()
     {
-        let (models, methods) = (vec![model.to_owned()], methods.split(' ').map(str::to_owned).collect());
+        let (models, methods) =
+            (vec![model.to_owned()], methods.split(' ').map(str::to_owned).collect::<Vec<_>>().into());
         let key = ca.key(&ApiKeyOrder { models, methods, ..TestCa::order(&format!("key-{number}")) });
         ca.publish_keys(&gate);
         let headers = [("X-Api-Key", key.as_str())];
@@ -230,7 +231,7 @@ async fn the_live_image_needs_the_right_to_the_stations_records() {
         let (models, methods) = (vec![model.to_owned()], vec![method.to_owned()]);
         let key = ca.key(&ApiKeyOrder {
             models,
-            methods,
+            methods: methods.into(),
             ..TestCa::order(&format!("{model}{}{}", method.len(), query.len()))
         });
         ca.publish_keys(&gate);

@@ -124,10 +124,10 @@ pub struct TargetRow {
 }
 
 /// The params of `upstreams.check`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckParams {
-    /// The upstream whose targets are checked; `None` checks all targets.
+    /// Only the targets at this upstream; default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<String>,
 }

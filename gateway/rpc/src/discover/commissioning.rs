@@ -55,9 +55,6 @@ pub(super) fn schemas() -> Value {
         "StationReview": review,
         "StationHistory": history,
         "TeachingReport": report,
-        "Edges": {"type": "array", "items": count, "description": "Left, top, right and bottom, in pixels."},
-        "ImageIds": texts,
-        "NewLabel": {"enum": ["good", "bad", null]},
         "StationSettings": object(&["settings", "revision", "has_password", "has_certificate"], &json!({
             "settings": or_null("object", "The keys of its table; null if no such station was pushed."),
             "revision": or_null("string", "The revision that has the table."),

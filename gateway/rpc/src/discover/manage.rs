@@ -10,7 +10,6 @@ pub(super) fn schemas() -> Value {
     let one_of = |words: &[&str]| json!({"type": "string", "enum": words});
     let seconds = json!({"type": ["integer", "null"], "description": "In seconds since 1970."});
     json!({
-        "Patterns": {"type": "array", "items": text, "description": "Names, or patterns with *."},
         "Gateways": object(&["gateways"], &json!({"gateways": texts, "body_bytes_max": {"type": "integer", "description": "The longest request body at this gateway."}})),
         "InstalledSamples": object(&["models"], &json!({"models": list("ModelName")})),
         "Rollback": object(&["version", "rolled_back"], &json!({
@@ -49,9 +48,6 @@ pub(super) fn schemas() -> Value {
             "why_not_revocable": or_null("string"), "role": or_null("string"), "limit": schema("KeyLimit"),
             "updatable": flag, "why_not_updatable": or_null("string"),
         })),
-        "Rate": {"type": ["number", "string"], "description": "Requests per second, or text such as 100/min."},
-        "NewRate": {"type": ["number", "string", "null"]},
-        "NewBurst": {"type": ["integer", "null"], "minimum": 1},
         "KeyLimit": {
             "type": ["object", "null"], "required": ["rate", "per_second", "burst"],
             "properties": {"rate": text, "per_second": {"type": "number"}, "burst": schema("Count")},

@@ -6,10 +6,13 @@ use lineside_gateway_core::{cluster::Invitation, json::schema, routing::report};
 use lineside_wire as wire;
 use serde_json::{Value, json};
 
-use crate::methods::{Changed, KeptRequest, RequestsResult};
+use crate::methods::{
+    models::Changed,
+    requests::{KeptRequest, RequestsResult},
+};
 
 /// Returns all schemas, keyed by the names that the method table uses.
-pub(super) fn all() -> Value {
+pub(super) fn all(mut of_params: schemars::SchemaGenerator) -> Value {
     let mut derived = schema::settings().for_serialize().into_generator();
     derived.subschema_for::<wire::ActivityResult>();
     derived.subschema_for::<Changed>();
@@ -25,7 +28,8 @@ pub(super) fn all() -> Value {
     derived.subschema_for::<report::UpstreamReport>();
     derived.subschema_for::<records::Counted>();
     derived.subschema_for::<records::SearchResult>();
-    let mut all = derived.take_definitions(true);
+    let mut all = of_params.take_definitions(true);
+    all.extend(derived.take_definitions(true));
     for topic in [
         values(),
         tensors(),
@@ -59,11 +63,9 @@ fn values() -> Value {
         "Flag": {"type": "boolean"},
         "Count": {"type": "integer", "minimum": 0},
         "Object": {"type": "object"},
-        "TrueVerdict": {"enum": ["ok", "nok", null]},
         "Number": {"type": "number"},
         "Texts": {"anyOf": [schema("Text"), list("Text")]},
         "Milliseconds": {"type": "integer", "minimum": 1},
-        "NodeIds": list("NodeId"),
         "Parameters": {
             "type": "object",
             "additionalProperties": {"type": ["string", "number", "boolean"]},
@@ -76,11 +78,6 @@ fn values() -> Value {
         "Jobs": {"type": "object", "required": ["next", "results", "missing"]},
         "Done": {"type": "object"},
         "Subscription": object(&["subscription"], &json!({"subscription": schema("Text")})),
-        "RecordVerdicts": {
-            "type": "array",
-            "items": {"type": "string", "enum": wire::Verdict::ALL},
-            "description": "Any of these verdicts.",
-        },
         "OpenRpc": {"type": "object", "required": ["openrpc", "info", "methods"]},
     })
 }

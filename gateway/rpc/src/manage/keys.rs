@@ -4,50 +4,65 @@ use std::{num::NonZeroU32, time::Duration};
 
 use lineside_certs::{AccessRole, ApiKeyRow, ApiKeyState};
 use lineside_gateway_core::{
-    admission::auth::{Caller, Delegation, KeyRequest},
+    admission::auth::{Delegation, KeyRequest},
     cluster::management::Management,
     gateway::shared::Shared,
 };
 use lineside_wire::{Fault, FaultCode, KeyLimit, KeyMethods, Rate};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use super::{management, present};
+use crate::methods::{NoParams, Request};
 use crate::services::Shard;
 
 /// The maximum wait for a change to take effect at this gateway. It is already on disk, so a timeout is not an error.
 const IN_FORCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The params of `keys.create`. A misspelt restriction must not be skipped.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CreateParams {
+pub(crate) struct CreateParams {
+    /// The key's name, such as the machine or person that uses it.
     name: String,
+    /// client, viewer, operator or engineer; default: client.
+    #[schemars(with = "Option<String>")]
     role: Option<AccessRole>,
+    /// Instead of role: the methods that it may call, as names or patterns with *.
     methods: Option<Vec<String>>,
+    /// The models that it may use, likewise; default: the caller's.
     models: Option<Vec<String>>,
+    /// Its lifetime; default: a year, or as long as the caller may grant.
     expires_in_s: Option<u64>,
+    /// Its own rate limit, in requests per second or as text such as 100/min; default: the caller's.
     rate: Option<RateParam>,
+    /// The burst size, with rate.
     burst: Option<u32>,
+    /// Keeps its requests from upstreams; default: as for the caller.
     local_only: Option<bool>,
 }
 
 /// The params of `keys.update`. A field that is absent stays as it is, and `null` restores its default.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(clippy::option_option, reason = "a field is kept, reset or set")]
 pub(crate) struct UpdateParams {
+    /// The id of the key.
     id: String,
+    /// Its own rate limit, or null for the gateway's; default: unchanged.
     #[serde(default, deserialize_with = "present_field")]
     rate: Option<Option<RateParam>>,
+    /// The burst size, or null for one second's worth; default: unchanged.
     #[serde(default, deserialize_with = "present_field")]
     burst: Option<Option<NonZeroU32>>,
 }
 
 /// A rate as a number of requests per second, or as text such as `100/min`.
-#[derive(Debug)]
-struct RateParam(Rate);
+#[derive(Debug, JsonSchema)]
+#[schemars(inline, extend("type" = ["number", "string"]))]
+struct RateParam(#[schemars(with = "String")] Rate);
 
 impl<'de> Deserialize<'de> for RateParam {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -61,20 +76,21 @@ fn present_field<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Re
     T::deserialize(field).map(Some)
 }
 
-#[derive(Debug, Deserialize)]
-pub struct RevokeParams {
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct RevokeParams {
+    /// The id of the key.
     id: String,
 }
 
-pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
+pub(crate) async fn list(Request { shard, caller, .. }: Request<'_>, _: NoParams) -> Result<Value, Fault> {
     let authority = authority(shard)?;
     let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
     let bounds = shard.shared.auth.delegation(caller).with_ca_locked(is_locked);
     let listed = |row: &ApiKeyRow| {
         let KeyMethods { patterns: methods, local_only } = &row.methods;
         let mut key = json!(row);
-        key["methods"] = methods;
-        key["local_only"] = local_only.into();
+        key["methods"] = json!(methods);
+        key["local_only"] = json!(local_only);
         key["role"] = json!(AccessRole::of(&row.methods.patterns));
         let obstacle = bounds.may_revoke(row).err();
         key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
@@ -102,7 +118,10 @@ pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault>
     }))
 }
 
-pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams) -> Result<Value, Fault> {
+pub(crate) async fn create(
+    Request { shard, caller, .. }: Request<'_>,
+    params: CreateParams,
+) -> Result<Value, Fault> {
     let authority = authority(shard)?;
     let CreateParams { name, role, methods, models, expires_in_s, rate, burst, local_only } = params;
     let methods = match (role, methods) {
@@ -136,7 +155,10 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
     }))
 }
 
-pub(crate) async fn update(shard: &Shard, caller: &Caller, params: UpdateParams) -> Result<Value, Fault> {
+pub(crate) async fn update(
+    Request { shard, caller, .. }: Request<'_>,
+    params: UpdateParams,
+) -> Result<Value, Fault> {
     let (authority, auth) = (authority(shard)?, &shard.shared.auth);
     let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
     let bounds = auth.delegation(caller).with_ca_locked(is_locked);
@@ -149,7 +171,10 @@ pub(crate) async fn update(shard: &Shard, caller: &Caller, params: UpdateParams)
     Ok(json!({"id": row.id.to_string(), "name": row.name, "limit": limit.map(KeyLimit::describe)}))
 }
 
-pub(super) async fn revoke(shard: &Shard, caller: &Caller, params: &RevokeParams) -> Result<Value, Fault> {
+pub(crate) async fn revoke(
+    Request { shard, caller, .. }: Request<'_>,
+    params: RevokeParams,
+) -> Result<Value, Fault> {
     let authority = authority(shard)?;
     let (rows, bounds) = (authority.keys().await?, shard.shared.auth.delegation(caller));
     let row = find(&rows, &params.id, &bounds)?;

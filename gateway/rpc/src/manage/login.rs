@@ -5,17 +5,18 @@ use http::{StatusCode, header};
 use hyper::body::Body as _;
 use lineside_certs::{AccessRole, ApiKeyId};
 use lineside_gateway_core::{
-    admission::auth::{Caller, Permission, Who},
+    admission::auth::{Permission, Who},
     errors::Rejection,
     request_context::RequestContext,
     transport::response::HttpResponse,
 };
+use lineside_wire::{Empty, Fault};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{keys::role_of, present};
-use crate::services::Shard;
+use super::present;
+use crate::methods::{NoParams, Request};
 
 /// The maximum size of a login body. The route is unauthenticated, even where keys are required.
 const BODY_BYTES_MAX: u64 = 256;
@@ -50,7 +51,10 @@ pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpR
 }
 
 /// The result of `auth.whoami`.
-pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
+pub(crate) async fn who_am_i(
+    Request { shard, caller, .. }: Request<'_>,
+    _: NoParams,
+) -> Result<Value, Fault> {
     let shared = &shard.shared;
     let (kind, key) = match &caller.who {
         Who::Key(key) if shared.auth.is_login(key) => ("login", Some(key)),
@@ -65,7 +69,7 @@ pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
     let hosts = present(&members).filter(|member| may_manage && member.authority);
     let hosts: Vec<_> = hosts.map(|host| json!({"name": host.name, "http": host.http})).collect();
     let here = may_manage && shard.cluster.management().is_some_and(|management| management.has_authority());
-    json!({
+    Ok(json!({
         "logged_in": kind != "anonymous",
         "kind": kind,
         "name": Some(caller.name()).filter(|name| !name.is_empty()),
@@ -76,5 +80,10 @@ pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
         "may": shared.auth.rights_of(caller),
         "local_only": caller.is_local_only(),
         "keys": {"here": here, "hosts": hosts},
-    })
+    }))
+}
+
+pub(crate) async fn log_out(Request { shard, caller, .. }: Request<'_>, _: NoParams) -> Result<Empty, Fault> {
+    shard.shared.auth.log_out(caller);
+    Ok(Empty {})
 }

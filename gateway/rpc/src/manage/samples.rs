@@ -11,6 +11,7 @@ use lineside_wire::{Fault, ModelState};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use crate::methods::{NoParams, Request};
 use crate::services::Shard;
 
 /// The interval for polling a sample's state while it loads.
@@ -42,7 +43,7 @@ static SAMPLES: [Sample; 3] = [
 ];
 
 /// Pushes the samples whose names are free, and waits until they serve. The call's deadline ends the wait.
-pub(super) async fn install(shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
+pub(crate) async fn install(Request { shard, caller, .. }: Request<'_>, _: NoParams) -> Result<Value, Fault> {
     for sample in &SAMPLES {
         shard.shared.auth.may(caller, Permission::Push, Some(sample.name))?;
     }

@@ -1,34 +1,37 @@
 //! `models.history`, `models.rollback` and `models.check_rollback`.
 
-use lineside_gateway_core::admission::auth::{Caller, Permission};
+use lineside_gateway_core::admission::auth::Permission;
 use lineside_wire::{Fault, FaultCode, HistoryEntry, ModelName, ModelVersion, versions::Stage};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::{management, present};
-use crate::{dependents::Dependents, services::Shard};
+use crate::{dependents::Dependents, methods::Request};
 
-#[derive(Debug, Deserialize)]
-pub struct HistoryParams {
-    pub(super) model: ModelName,
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct HistoryParams {
+    /// The model's name.
+    model: ModelName,
 }
 
 /// The params of a rollback. Unknown fields are rejected, so that a misspelt `to` cannot select another version.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RollbackParams {
-    pub(super) model: ModelName,
+pub(crate) struct RollbackParams {
+    /// The model's name.
+    model: ModelName,
+    /// The version to serve; default: the previous one.
     to: Option<ModelVersion>,
 }
 
-pub(super) async fn history(
-    shard: &Shard,
-    caller: &Caller,
+pub(crate) async fn history(
+    request: Request<'_>,
     HistoryParams { model }: HistoryParams,
-    deadline: Instant,
 ) -> Result<Value, Fault> {
-    let page = management(shard)?.desired(model.clone(), deadline).await?;
+    request.authorize(Permission::Models, &model)?;
+    let Request { shard, caller, .. } = request;
+    let page = management(shard)?.desired(model.clone(), request.deadline()).await?;
     let record = page.models.first().ok_or_else(|| {
         Fault::new(FaultCode::ModelNotFound, format!("no member that distributes models has had {model}"))
     })?;
@@ -58,27 +61,29 @@ pub(super) async fn history(
     Ok(json!({"versions": versions.collect::<Vec<_>>(), "history": history.collect::<Vec<_>>()}))
 }
 
-pub(super) async fn rollback(
-    shard: &Shard,
-    caller: &Caller,
+pub(crate) async fn rollback(
+    request: Request<'_>,
     RollbackParams { model, to }: RollbackParams,
-    deadline: Instant,
 ) -> Result<Value, Fault> {
+    request.authorize(Permission::Push, &model)?;
+    let Request { shard, caller, .. } = request;
     let params = lineside_wire::RollbackParams { name: model.clone(), to, by: None };
     // Find the dependents first, while a pipeline that the rollback takes down is still listed.
     let warnings = Dependents::of(shard, caller, &model).await.warnings(&model);
-    let mut result = json!(management(shard)?.rollback(params, caller.to_string(), deadline).await?);
+    let mut result =
+        json!(management(shard)?.rollback(params, caller.to_string(), request.change_deadline()).await?);
     if !warnings.is_empty() {
         result["warnings"] = warnings.into();
     }
     Ok(result)
 }
 
-pub(super) async fn check_rollback(
-    shard: &Shard,
-    caller: &Caller,
+pub(crate) async fn check_rollback(
+    request: Request<'_>,
     RollbackParams { model, to }: RollbackParams,
 ) -> Result<Value, Fault> {
+    request.authorize(Permission::Push, &model)?;
+    let Request { shard, caller, .. } = request;
     let check = management(shard)?
         .check_rollback(lineside_wire::RollbackParams { name: model.clone(), to, by: None })
         .await?;

@@ -28,22 +28,19 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{CallContext, Fault, FaultCode, method};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    Params, RpcCall, RpcResult, Work, answer_query, decode,
-    handlers::{EncodedParams, Request},
-    table::{self, Dispatch, MethodSpec, Wire},
-    work,
+    method::{Method, Request, Serve, Wire},
+    params::EncodedParams,
+    table,
 };
 use crate::{
-    discover,
     jsonrpc::{self, Body, Call, Document, Id, Outcome},
     services::Shard,
     socket::{Out, Outbox},
-    stations::request_part,
 };
 
 /// The notification that carries one item of a streamed result.
@@ -288,66 +285,43 @@ impl RpcContext<'_> {
         self.run(row, &call).await
     }
 
-    async fn run(&self, row: &MethodSpec, call: &Call<'_>) -> Outcome {
+    async fn run(&self, row: &Method, call: &Call<'_>) -> Outcome {
         let shared = &*self.shard.shared;
-        let params = Json(call.params);
-        let decoded = match row.dispatch {
-            Dispatch::Variant(method) => decode(shared, self.caller, method, row.permission, &params)?,
-            Dispatch::Handler(handler) => {
+        match &row.serve {
+            Serve::Function(function) => {
                 row.authorize(shared, self.caller)?;
                 let request = Request {
                     shard: self.shard,
                     caller: &self.caller.clone().local_only(call.is_local_only),
-                    params: EncodedParams::Json(params),
-                    deadline: shared.deadline(self.arrived, self.timeout) + self.upload.extension,
+                    begun: self.arrived + self.upload.extension,
+                    timeout: self.timeout,
+                    headers: self.headers,
+                    query: self.query,
                 };
-                RpcCall::Ready(Box::new(handler(request).await?))
+                let json = function.call(request, EncodedParams::Json(call.params)).await?.to_json();
+                let json = json.map_err(|error| encoding_fault(&error))?;
+                let reservation = shared.bodies.reserve(json.len())?;
+                self.hold(json, reservation)
             }
-        };
-        let output = match decoded {
-            RpcCall::Query(query) => answer_query(self.shard, &query),
-            RpcCall::Work(mut operation) => {
-                if let (Work::TriggerStation(params), Some(headers)) = (&mut operation, self.headers) {
-                    params.part = request_part(params.part.take(), self.query, headers)?;
-                }
-                let deadline = operation.deadline(shared, self.arrived, self.timeout) + self.upload.extension;
-                work(self.shard, &self.caller.clone().local_only(call.is_local_only), operation, deadline)
-                    .await?
-            }
-            RpcCall::Jobs(request) => {
-                let service = self.shard.job_service(&self.caller.clone().local_only(call.is_local_only));
-                let service = service.under(self.base()?);
-                RpcResult::Jobs(request.call(&service).await?)
-            }
-            RpcCall::Ready(output) => *output,
-            RpcCall::Infer => {
+            // These are authorised once their own decoder has found the model.
+            Serve::Infer(_) => {
                 let mut logged = self.logged(call);
                 let outcome = self.infer(call, &mut logged).await;
-                return self.end_logged(logged, outcome);
+                self.end_logged(logged, outcome)
             }
-            RpcCall::Generate => {
+            Serve::Generate(_) => {
                 let mut logged = self.logged(call);
                 let outcome = self.generate(call, &mut logged).await;
-                return self.end_logged(logged, outcome);
+                self.end_logged(logged, outcome)
             }
-            RpcCall::Task(route) => {
+            Serve::Task(route, _) => {
                 let mut logged = self.logged(call);
-                let outcome = Box::pin(self.task(route, call, &mut logged)).await;
-                return self.end_logged(logged, outcome);
-            }
-            RpcCall::Discover => {
-                let document = discover::document();
-                let document =
-                    self.base()?.in_json(document.as_bytes()).unwrap_or_else(|| document.to_owned());
-                return self.hold(document, shared.bodies.reserve(0)?);
+                let outcome = Box::pin(self.task(*route, call, &mut logged)).await;
+                self.end_logged(logged, outcome)
             }
             // The WebSocket session intercepts subscriptions, and `POST /rpc` has none.
-            RpcCall::Watch => return Err(table::unserved(row)),
-        };
-        let json = serde_json::to_string(&output.seen_by(shared, self.caller))
-            .map_err(|error| encoding_fault(&error))?;
-        let reservation = shared.bodies.reserve(json.len())?;
-        self.hold(json, reservation)
+            Serve::Subscription(_) => Err(table::unserved(row)),
+        }
     }
 
     pub(crate) fn logged(&self, call: &Call<'_>) -> LoggedRequest {
@@ -480,17 +454,7 @@ async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, reservation: R
     result(&StreamEnd { items: 1 })
 }
 
-/// The params of a call as JSON.
-pub struct Json<'a>(pub Option<&'a RawValue>);
-
-impl Params for Json<'_> {
-    fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
-        let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
-        serde_json::from_str(by_name(self.0)?).map_err(invalid)
-    }
-}
-
-/// Parses the params of a method that this crate defines, such as `$/cancelRequest`.
+/// Parses params that are given by name.
 ///
 /// # Errors
 /// The params are invalid.

@@ -1,127 +1,30 @@
 //! The method table: one row per gateway method, for all transports.
 
-mod commissioning;
-mod manage;
-mod params;
-mod records;
+mod listed;
+
+use std::{convert::identity, sync::LazyLock};
 
 use lineside_certs::roles;
-use lineside_gateway_core::{
-    admission::auth::{Caller, Permission},
-    cluster::Order,
-    gateway::shared::Shared,
-    inference::TaskRoute,
-};
+use lineside_gateway_core::{admission::auth::Permission, cluster::Order, inference::TaskRoute};
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
+use serde::Serialize;
+use serde_json::value::RawValue;
 
-use self::params::{CHANGE, EMBED, GENERATE, INFER, JOB, MODEL, PREDICT, RERANK, SUBMIT, VERSION};
-use super::handlers::{self, Handler};
-use crate::manage::ManageMethod;
-pub use commissioning::CommissioningMethod;
-pub use records::RecordMethod;
-
-/// The transport of a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wire {
-    /// `POST /rpc`.
-    Http,
-    /// `/rpc/ws`.
-    Socket,
-    /// Frames on the mesh.
-    Quic,
-}
-
-/// A gateway method.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Method {
-    Infer,
-    GenerateText,
-    /// A task method. Over QUIC, `infer` names the task instead.
-    Task(TaskRoute),
-    ModelsList,
-    ModelsGet,
-    ModelsLoad,
-    ModelsUnload,
-    ModelsStatistics,
-    Jobs(JobMethod),
-    ClusterMembers,
-    ClusterStatus,
-    JobsSubscribe,
-    /// `cluster.watch`. Over QUIC, the member serves it before it reaches the gateway.
-    ClusterWatch,
-    GatewayActivity,
-    GatewayWatch,
-    UpstreamsList,
-    UpstreamsCheck,
-    StationsList,
-    StationsTrigger,
-    /// `stations.switch`. Over QUIC, the member serves it.
-    StationsSwitch,
-    RequestsList,
-    RequestsGet,
-    /// A command to a member. Over QUIC, administrators send it to that member directly.
-    Member(Order),
-    TokensCreate,
-    Manage(ManageMethod),
-    Commissioning(CommissioningMethod),
-    Records(RecordMethod),
-    Health,
-    Discover,
-}
-
-/// The description of a method's param.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Param {
-    pub name: &'static str,
-    pub required: bool,
-    pub summary: &'static str,
-    /// The schema's name in [`discover`](crate::discover).
-    pub schema: &'static str,
-}
-
-/// A method's name, permission, transports, params and result.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MethodSpec {
-    pub(crate) dispatch: Dispatch,
-    pub(crate) name: &'static str,
-    /// The required permission, or `None` if the method is open to all callers.
-    pub(crate) permission: Option<Permission>,
-    pub(crate) wires: &'static [Wire],
-    pub(crate) summary: &'static str,
-    pub(crate) takes: &'static [Param],
-    /// The name of the result's schema.
-    pub(crate) gives: &'static str,
-}
-
-impl MethodSpec {
-    /// Checks that the caller has the method's permission.
-    pub(crate) fn authorize(&self, shared: &Shared, caller: &Caller) -> Result<(), Fault> {
-        super::authorize(shared, caller, self.permission, None)
-    }
-}
-
-impl Method {
-    /// Returns the variant of the method with this name, if it has one.
-    pub fn named(name: &str) -> Option<Self> {
-        match rows().find(|row| row.name == name)?.dispatch {
-            Dispatch::Variant(method) => Some(method),
-            Dispatch::Handler(_) => None,
-        }
-    }
-}
-
-/// How the calls of a method reach their code.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Dispatch {
-    /// Through a variant of [`Method`].
-    Variant(Method),
-    /// Directly to a function. New methods use this.
-    Handler(Handler),
-}
-
-/// The method that returns the OpenRPC document. OpenRPC prescribes its name.
-const DISCOVER: &str = "rpc.discover";
+use self::listed::{EMBED, GENERATE, INFER, JOB, LIST_JOBS, PREDICT, RERANK, SUBMIT, SUBSCRIBE, WATCH_JOB};
+use super::{
+    cluster,
+    method::{Bound, Function, Handler, Method, Serve, Wire},
+    models,
+    params::{EncodedParams, Param, Params},
+    requests, services, upstreams,
+};
+use crate::{
+    commissioning::{self, Call},
+    discover,
+    manage::{self, keys, login, samples, versions},
+    records::Call as Record,
+};
 
 /// The method that subscribes to job changes. It needs notifications, and therefore a WebSocket.
 pub(crate) const JOBS_SUBSCRIBE: &str = "jobs.subscribe";
@@ -131,350 +34,201 @@ const JSON: &[Wire] = &[Wire::Http, Wire::Socket];
 const SOCKET: &[Wire] = &[Wire::Socket];
 const STREAMED: &[Wire] = &[Wire::Socket, Wire::Quic];
 
-const fn needed(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
-    Param { name, required: true, summary, schema }
+/// Each row has a method's name, permission, transports, function, the schema of its result, and its summary.
+#[rustfmt::skip]
+static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
+    use Bound::{ChangeTimeout, Own, Timeout, Unbounded};
+    use Permission::*;
+
+    let row = |name, permission, wires, serve, result, summary| Method { name, permission, wires, serve, result, summary };
+    vec![
+        row(method::INFER, Some(Infer), ALL, Serve::Infer(INFER), "InferResult",
+            "Runs a model on the least busy node."),
+        row(method::GENERATE_TEXT, Some(Infer), ALL, Serve::Generate(GENERATE), "GeneratedText",
+            "Generates a chat response or a completion with a language model."),
+        row(gateway_method::PREDICT, Some(Infer), JSON, Serve::Task(TaskRoute::Predict, PREDICT), "Prediction",
+            "Runs a model on an image, a text or a table."),
+        row(gateway_method::EMBED, Some(Infer), JSON, Serve::Task(TaskRoute::Embed, EMBED), "Embeddings",
+            "Creates embeddings of texts."),
+        row(gateway_method::RERANK, Some(Infer), JSON, Serve::Task(TaskRoute::Rerank, RERANK), "Ranking",
+            "Sorts documents by their relevance to a query."),
+
+        row(method::MODELS_LIST, Some(Models), ALL, call(Unbounded, models::list), "ModelsResult",
+            "Lists the models of the cluster, by name and version."),
+        row(method::MODELS_GET, Some(Models), ALL, call(Own, models::get), "ModelInfo",
+            "Returns one model."),
+        row(method::MODELS_LOAD, Some(Load), ALL, call(ChangeTimeout, models::load), "ChangeResult",
+            "Loads a model on every node that has it in its repository."),
+        row(method::MODELS_UNLOAD, Some(Unload), ALL, call(ChangeTimeout, models::unload), "ChangeResult",
+            "Unloads a model; running requests finish first."),
+        row(method::MODELS_STATISTICS, Some(Statistics), ALL, call(Timeout, models::statistics), "StatisticsResult",
+            "Returns model statistics, summed over the nodes."),
+
+        row(method::JOBS_SUBMIT, Some(Infer), ALL, job(JobMethod::Submit, SUBMIT), "Job",
+            "Submits a job."),
+        row(method::JOBS_GET, Some(Infer), ALL, job(JobMethod::Get, &[JOB]), "Job",
+            "Returns a job with its result."),
+        row(method::JOBS_LIST, Some(Infer), ALL, job(JobMethod::List, LIST_JOBS), "Jobs",
+            "Lists the caller's jobs, newest first."),
+        row(method::JOBS_CANCEL, Some(Infer), ALL, job(JobMethod::Cancel, &[JOB]), "Job",
+            "Cancels an unfinished job."),
+        row(method::JOBS_RETRY, Some(Infer), ALL, job(JobMethod::Retry, &[JOB]), "Job",
+            "Retries a failed or cancelled job."),
+        row(method::JOBS_WATCH, Some(Infer), ALL, job(JobMethod::Watch, WATCH_JOB), "Job",
+            "Returns the job when its revision changes, or unchanged after the timeout."),
+        row(JOBS_SUBSCRIBE, Some(Infer), SOCKET, Serve::Subscription(SUBSCRIBE), "Subscription",
+            "Sends changes to the caller's jobs as $/subscription notifications, until $/unsubscribe."),
+
+        row(method::CLUSTER_MEMBERS, Some(Cluster), ALL, call(Unbounded, cluster::members), "MembersResult",
+            "Lists the members known to this gateway, including those that are down."),
+        row(method::CLUSTER_STATUS, Some(Cluster), ALL, call(Unbounded, cluster::status), "ClusterStatus",
+            "Returns summary counts for the cluster."),
+        // Over QUIC, the member serves it before it reaches the gateway.
+        row(method::CLUSTER_WATCH, Some(Cluster), STREAMED, Serve::Subscription(&[]), "Subscription",
+            "Sends the members now and at each change, as $/subscription notifications, until $/unsubscribe."),
+        row(method::GATEWAY_ACTIVITY, Some(Statistics), ALL, call(Unbounded, models::activity), "ActivityResult",
+            "Returns this gateway's requests per model and minute, for the last hour."),
+        row(gateway_method::GATEWAY_WATCH, None, SOCKET, Serve::Subscription(&[]), "Subscription",
+            "Sends the data of the web UI: members, models and activity of all gateways, within the caller's \
+             scope. Unchanged parts are omitted."),
+        row(method::UPSTREAMS_LIST, Some(Cluster), ALL, call(Unbounded, upstreams::list), "UpstreamReport",
+            "Lists this gateway's upstreams and routes, with their states, counts and budgets."),
+        row(method::UPSTREAMS_CHECK, Some(CheckUpstreams), ALL, call(Own, upstreams::check), "CheckResult",
+            "Sends a test request to each target of this gateway's routes; it counts against budgets."),
+
+        row(roles::STATIONS_LIST, Some(Statistics), ALL, call(Own, services::list_stations), "Stations",
+            "Lists the stations of the cluster, with their states, counts and problems."),
+        row(roles::STATIONS_TRIGGER, Some(Infer), ALL, call(Own, services::trigger), "Inspection",
+            "Has a station inspect a part, and returns the result. It is never retried."),
+        // Over QUIC, the member serves it.
+        row(roles::STATIONS_SWITCH, Some(Cordon), JSON, call(Own, services::switch), "ActiveMember",
+            "Makes a station's standby the active member, between two parts."),
+        row(gateway_method::REQUESTS_LIST, Some(Statistics), ALL, call(Own, requests::list), "RequestsResult",
+            "Lists this gateway's recent requests and errors."),
+        row(gateway_method::REQUESTS_GET, Some(Pictures), JSON, call(Unbounded, requests::get), "KeptRequest",
+            "Returns the image and response of a request, if gateway.recent keeps them."),
+
+        // Over QUIC, administrators send these to the member directly.
+        row(Order::Cordon.method(), Some(Cordon), JSON, order(Order::Cordon), "Done",
+            "Cordons a machine: it accepts no new work."),
+        row(Order::Undrain.method(), Some(Cordon), JSON, order(Order::Undrain), "Done",
+            "Uncordons a machine: it accepts work again."),
+        row(Order::Drain.method(), Some(Drain), JSON, order(Order::Drain), "Done",
+            "Drains a machine: it finishes running requests, leaves the cluster and exits."),
+        row(gateway_method::TOKENS_CREATE, Some(Invite), JSON, call(Timeout, cluster::invite), "Invitation",
+            "Creates the join command for one machine; only on a CA host."),
+        row(method::HEALTH, None, ALL, call(Unbounded, cluster::health), "Health",
+            "Returns whether the gateway is ready."),
+        row("rpc.discover", None, JSON, call(Unbounded, discover::call), "OpenRpc",
+            "Returns this document."),
+
+        row("records.search", Some(Records), JSON, record(Record::Search), "Records",
+            "Searches the cluster's inspection records, newest first."),
+        row("records.get", Some(Records), JSON, record(Record::Get), "Record",
+            "Returns one inspection record."),
+        row("records.series", Some(Records), JSON, record(Record::Series), "RecordSeries",
+            "Counts the records per verdict and time bucket."),
+        row(gateway_method::RECORDS_CORRECT, Some(Correct), JSON, record(Record::Correct), "Record",
+            "Marks the verdict of a record as wrong."),
+
+        row("gateways.list", Some(Infer), JSON, call(Unbounded, manage::list_gateways), "Gateways",
+            "Lists the HTTP addresses of the running gateways, for failover."),
+        row("models.history", Some(Models), JSON, call(Timeout, versions::history), "ModelHistory",
+            "Lists the versions of a model and the changes to them, newest first."),
+        row(method::MODELS_ROLLBACK, Some(Push), JSON, call(ChangeTimeout, versions::rollback), "Rollback",
+            "Puts another version of a model into service."),
+        row(roles::MODELS_CHECK_ROLLBACK, Some(Push), JSON, call(ChangeTimeout, versions::check_rollback), "RollbackCheck",
+            "Loads that version on trial, and names the pipelines and stations that a rollback would break."),
+        row("samples.install", Some(Push), JSON, call(ChangeTimeout, samples::install), "InstalledSamples",
+            "Pushes the sample models that the cluster lacks."),
+        row("keys.list", Some(Keys), JSON, call(Timeout, keys::list), "Keys",
+            "Lists the API keys; only on a CA host."),
+        row("keys.create", Some(Keys), JSON, call(Timeout, keys::create), "NewKey",
+            "Creates an API key within the caller's own rights; only on a CA host."),
+        row("keys.update", Some(Keys), JSON, call(Timeout, keys::update), "UpdatedKey",
+            "Changes the rate limit of an API key that the caller could create; only on a CA host."),
+        row("keys.revoke", Some(Keys), JSON, call(Timeout, keys::revoke), "Done",
+            "Revokes an API key within the caller's own rights; only on a CA host."),
+        row("auth.whoami", None, JSON, call(Unbounded, login::who_am_i), "Caller",
+            "Returns the caller's name and rights."),
+        row("auth.logout", None, JSON, call(Unbounded, login::log_out), "Done",
+            "Ends the caller's login. An API key stays valid."),
+
+        row("stations.settings", Some(Stations), JSON, commission(Call::GetSettings), "StationSettings",
+            "Returns a station's pushed settings, without its secrets; only on a CA host."),
+        row("stations.check", Some(Stations), JSON, commission(Call::Check), "StationRevision",
+            "Validates a station's settings, and returns their TOML; only on a CA host."),
+        row("stations.review", Some(Stations), JSON, commission(Call::Review), "StationReview",
+            "Compares a station's settings with what its line runs; call it again while it is running. Only on a CA host."),
+        row("stations.history", Some(Stations), JSON, commission(Call::History), "StationHistory",
+            "Lists a station's revisions, each with the settings that restore it; only on a CA host."),
+        row("stations.apply", Some(Stations), JSON, commission(Call::Apply), "StationRevision",
+            "Adds or changes a station, as a pushed revision; only on a CA host."),
+        row("stations.remove", Some(Stations), JSON, commission(Call::Remove), "StationRevision",
+            "Removes a station, as a pushed revision; only on a CA host."),
+        row("cameras.list", Some(Stations), JSON, commission(Call::ListCameras), "Cameras",
+            "Lists the GenICam cameras and video devices of a machine; only on a CA host."),
+        row("teaching.get", Some(Stations), JSON, commission(Call::GetTeaching), "Teaching",
+            "Returns a station's images at this gateway, the progress of teaching, and its report."),
+        row("teaching.label", Some(Stations), JSON, commission(Call::LabelImages), "Done",
+            "Gives images another label, or deletes them."),
+        row("teaching.copy", Some(Stations), JSON, commission(Call::CopyImages), "Done",
+            "Adds the images of one recipe to those of another."),
+        row("teaching.report", Some(Stations), JSON, commission(Call::Report), "TeachingReport",
+            "Returns the report of a taught version that serves, and its threshold."),
+        row("teaching.start", Some(Stations), JSON, commission(Call::Teach), "Done",
+            "Starts teaching a model from a station's images, in a child process of this gateway."),
+        row("teaching.cancel", Some(Stations), JSON, commission(Call::Cancel), "Done",
+            "Stops that."),
+        row("teaching.publish", Some(Stations), JSON, commission(Call::Publish), "Published",
+            "Pushes the taught model. Also needs repository.push."),
+    ]
+});
+
+fn call<P: Params, R: Serialize + Send + 'static>(
+    bound: Bound,
+    handler: impl for<'a> Handler<'a, P, R> + Send + Sync + 'static,
+) -> Serve {
+    Serve::Function(Function::new(bound, identity, handler))
 }
 
-const fn optional(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
-    Param { required: false, ..needed(name, schema, summary) }
+fn job(method: JobMethod, params: &'static [Param]) -> Serve {
+    Serve::Function(
+        Function::new(Bound::Unbounded, move |params| (method, params), services::job).listing(params),
+    )
 }
 
-/// A method whose model does the pre- and postprocessing.
-const fn task_row(
-    route: TaskRoute,
-    name: &'static str,
-    takes: &'static [Param],
-    gives: &'static str,
-    summary: &'static str,
-) -> MethodSpec {
-    MethodSpec {
-        wires: JSON,
-        ..row(Method::Task(route), name, Some(Permission::Infer), takes, gives, summary)
-    }
+fn order(order: Order) -> Serve {
+    Serve::Function(Function::new(Bound::Timeout, move |member| (order, member), cluster::order))
 }
 
-/// A job method. These require the same permission as inference.
-const fn job_row(
-    call: JobMethod,
-    name: &'static str,
-    takes: &'static [Param],
-    gives: &'static str,
-    summary: &'static str,
-) -> MethodSpec {
-    row(Method::Jobs(call), name, Some(Permission::Infer), takes, gives, summary)
+fn record<P: Params>(call: fn(P) -> Record) -> Serve {
+    Serve::Function(Function::new(Bound::Own, call, services::record))
 }
 
-/// A method that sends an operator's command to one member.
-const fn member_row(order: Order, permission: Permission, summary: &'static str) -> MethodSpec {
-    const NODE: &[Param] = &[needed("node", "NodeId", "The id of the machine.")];
-    MethodSpec {
-        wires: JSON,
-        ..row(Method::Member(order), order.method(), Some(permission), NODE, "Done", summary)
-    }
-}
-
-const fn row(
-    method: Method,
-    name: &'static str,
-    permission: Option<Permission>,
-    takes: &'static [Param],
-    gives: &'static str,
-    summary: &'static str,
-) -> MethodSpec {
-    MethodSpec { dispatch: Dispatch::Variant(method), name, permission, wires: ALL, summary, takes, gives }
-}
-
-const fn handled_by(
-    handler: Handler,
-    name: &'static str,
-    permission: Option<Permission>,
-    takes: &'static [Param],
-    gives: &'static str,
-    summary: &'static str,
-) -> MethodSpec {
-    MethodSpec { dispatch: Dispatch::Handler(handler), name, permission, wires: ALL, summary, takes, gives }
+fn commission<P: Params>(call: fn(P) -> Call) -> Serve {
+    Serve::Function(Function::new(Bound::ChangeTimeout, call, commissioning::call))
 }
 
 /// Every method.
-pub(crate) fn rows() -> impl Iterator<Item = &'static MethodSpec> {
-    TABLE.iter().chain(records::ROWS).chain(manage::ROWS).chain(commissioning::ROWS)
+pub(crate) fn rows() -> impl Iterator<Item = &'static Method> {
+    TABLE.iter()
 }
 
-const TABLE: &[MethodSpec] = &[
-    row(
-        Method::Infer,
-        method::INFER,
-        Some(Permission::Infer),
-        INFER,
-        "InferResult",
-        "Runs a model on the least busy node.",
-    ),
-    row(
-        Method::GenerateText,
-        method::GENERATE_TEXT,
-        Some(Permission::Infer),
-        GENERATE,
-        "GeneratedText",
-        "Generates a chat response or a completion with a language model.",
-    ),
-    task_row(
-        TaskRoute::Predict,
-        gateway_method::PREDICT,
-        PREDICT,
-        "Prediction",
-        "Runs a model on an image, a text or a table.",
-    ),
-    task_row(TaskRoute::Embed, gateway_method::EMBED, EMBED, "Embeddings", "Creates embeddings of texts."),
-    task_row(
-        TaskRoute::Rerank,
-        gateway_method::RERANK,
-        RERANK,
-        "Ranking",
-        "Sorts documents by their relevance to a query.",
-    ),
-    row(
-        Method::ModelsList,
-        method::MODELS_LIST,
-        Some(Permission::Models),
-        &[],
-        "ModelsResult",
-        "Lists the models of the cluster, by name and version.",
-    ),
-    row(
-        Method::ModelsGet,
-        method::MODELS_GET,
-        Some(Permission::Models),
-        &[MODEL, VERSION],
-        "ModelInfo",
-        "Returns one model.",
-    ),
-    row(
-        Method::ModelsLoad,
-        method::MODELS_LOAD,
-        Some(Permission::Load),
-        CHANGE,
-        "ChangeResult",
-        "Loads a model on every node that has it in its repository.",
-    ),
-    row(
-        Method::ModelsUnload,
-        method::MODELS_UNLOAD,
-        Some(Permission::Unload),
-        CHANGE,
-        "ChangeResult",
-        "Unloads a model; running requests finish first.",
-    ),
-    row(
-        Method::ModelsStatistics,
-        method::MODELS_STATISTICS,
-        Some(Permission::Statistics),
-        &[
-            optional("model", "ModelName", "The model's name; default: all."),
-            optional("version", "ModelVersion", "The version; default: all."),
-        ],
-        "StatisticsResult",
-        "Returns model statistics, summed over the nodes.",
-    ),
-    job_row(JobMethod::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Submits a job."),
-    job_row(JobMethod::Get, method::JOBS_GET, &[JOB], "Job", "Returns a job with its result."),
-    job_row(
-        JobMethod::List,
-        method::JOBS_LIST,
-        &[
-            optional("limit", "Count", "Maximum number of entries."),
-            optional("cursor", "Text", "Pagination cursor: the value after cursor= in `next`."),
-            optional("status", "Text", "Only those in this state."),
-            optional("idempotency_key", "Text", "Only the caller's job with this key, at whichever gateway."),
-        ],
-        "Jobs",
-        "Lists the caller's jobs, newest first.",
-    ),
-    job_row(JobMethod::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels an unfinished job."),
-    job_row(JobMethod::Retry, method::JOBS_RETRY, &[JOB], "Job", "Retries a failed or cancelled job."),
-    job_row(
-        JobMethod::Watch,
-        method::JOBS_WATCH,
-        &[
-            JOB,
-            optional(
-                "revision",
-                "Text",
-                "The last revision seen; if omitted, the job is returned immediately.",
-            ),
-            optional("wait_ms", "Count", "How long to wait for a change; default: 30000."),
-        ],
-        "Job",
-        "Returns the job when its revision changes, or unchanged after the timeout.",
-    ),
-    MethodSpec {
-        wires: &[Wire::Socket],
-        ..row(
-            Method::JobsSubscribe,
-            JOBS_SUBSCRIBE,
-            Some(Permission::Infer),
-            &[optional(
-                "cursor",
-                "Text",
-                "The cursor of the last notification, to resume after it; default: from now.",
-            )],
-            "Subscription",
-            "Sends changes to the caller's jobs as $/subscription notifications, until $/unsubscribe.",
-        )
-    },
-    row(
-        Method::ClusterMembers,
-        method::CLUSTER_MEMBERS,
-        Some(Permission::Cluster),
-        &[],
-        "MembersResult",
-        "Lists the members known to this gateway, including those that are down.",
-    ),
-    row(
-        Method::ClusterStatus,
-        method::CLUSTER_STATUS,
-        Some(Permission::Cluster),
-        &[],
-        "ClusterStatus",
-        "Returns summary counts for the cluster.",
-    ),
-    MethodSpec {
-        wires: STREAMED,
-        ..row(
-            Method::ClusterWatch,
-            method::CLUSTER_WATCH,
-            Some(Permission::Cluster),
-            &[],
-            "Subscription",
-            "Sends the members now and at each change, as $/subscription notifications, until $/unsubscribe.",
-        )
-    },
-    row(
-        Method::GatewayActivity,
-        method::GATEWAY_ACTIVITY,
-        Some(Permission::Statistics),
-        &[],
-        "ActivityResult",
-        "Returns this gateway's requests per model and minute, for the last hour.",
-    ),
-    MethodSpec {
-        wires: SOCKET,
-        ..row(
-            Method::GatewayWatch,
-            gateway_method::GATEWAY_WATCH,
-            None,
-            &[],
-            "Subscription",
-            "Sends the data of the web UI: members, models and activity of all gateways, within the caller's \
-             scope. Unchanged parts are omitted.",
-        )
-    },
-    row(
-        Method::UpstreamsList,
-        method::UPSTREAMS_LIST,
-        Some(Permission::Cluster),
-        &[],
-        "UpstreamReport",
-        "Lists this gateway's upstreams and routes, with their states, counts and budgets.",
-    ),
-    row(
-        Method::UpstreamsCheck,
-        method::UPSTREAMS_CHECK,
-        Some(Permission::CheckUpstreams),
-        &[optional("upstream", "Text", "Only the targets at this upstream; default: all.")],
-        "CheckResult",
-        "Sends a test request to each target of this gateway's routes; it counts against budgets.",
-    ),
-    handled_by(
-        handlers::list_stations,
-        roles::STATIONS_LIST,
-        Some(Permission::Statistics),
-        &[],
-        "Stations",
-        "Lists the stations of the cluster, with their states, counts and problems.",
-    ),
-    row(
-        Method::StationsTrigger,
-        roles::STATIONS_TRIGGER,
-        Some(Permission::Infer),
-        &[
-            needed("station", "Text", "The station's name."),
-            optional("part", "PartNumber", "Returned in the result."),
-            optional("recipe", "Recipe", "Chooses the model of a station that has recipes."),
-        ],
-        "Inspection",
-        "Has a station inspect a part, and returns the result. It is never retried.",
-    ),
-    MethodSpec {
-        wires: JSON,
-        ..row(
-            Method::StationsSwitch,
-            roles::STATIONS_SWITCH,
-            Some(Permission::Cordon),
-            &[
-                needed("station", "Text", "The station's name."),
-                optional("to", "Text", "The member that shall be active; default: the standby."),
-                optional(
-                    "force",
-                    "Flag",
-                    "Confirms its models and settings, and that an absent member is disconnected. Needs stations.manage.",
-                ),
-            ],
-            "ActiveMember",
-            "Makes a station's standby the active member, between two parts.",
-        )
-    },
-    handled_by(
-        handlers::list_requests,
-        gateway_method::REQUESTS_LIST,
-        Some(Permission::Statistics),
-        &[optional("after", "Count", "Only requests after the one with this number.")],
-        "RequestsResult",
-        "Lists this gateway's recent requests and errors.",
-    ),
-    MethodSpec {
-        wires: JSON,
-        ..row(
-            Method::RequestsGet,
-            gateway_method::REQUESTS_GET,
-            Some(Permission::Pictures),
-            &[needed("id", "Text", "The X-Request-Id of a request.")],
-            "KeptRequest",
-            "Returns the image and response of a request, if gateway.recent keeps them.",
-        )
-    },
-    member_row(Order::Cordon, Permission::Cordon, "Cordons a machine: it accepts no new work."),
-    member_row(Order::Undrain, Permission::Cordon, "Uncordons a machine: it accepts work again."),
-    member_row(
-        Order::Drain,
-        Permission::Drain,
-        "Drains a machine: it finishes running requests, leaves the cluster and exits.",
-    ),
-    MethodSpec {
-        wires: JSON,
-        ..row(
-            Method::TokensCreate,
-            gateway_method::TOKENS_CREATE,
-            Some(Permission::Invite),
-            &[
-                optional("role", "Text", "The machine's role: node, gateway or client; default: node."),
-                optional("name", "Text", "The machine's name; if omitted, the machine chooses one."),
-            ],
-            "Invitation",
-            "Creates the join command for one machine; only on a CA host.",
-        )
-    },
-    row(Method::Health, method::HEALTH, None, &[], "Health", "Returns whether the gateway is ready."),
-    MethodSpec {
-        wires: JSON,
-        ..row(Method::Discover, DISCOVER, None, &[], "OpenRpc", "Returns this document.")
-    },
-];
+/// For the fuzz target: decodes the params of a method that is a function.
+///
+/// # Errors
+/// There is no such method, or the params are invalid.
+pub fn check_params(name: &str, params: Option<&RawValue>) -> Result<(), Fault> {
+    let Serve::Function(function) = &lookup(name, Wire::Socket)?.serve else { return Ok(()) };
+    (function.check)(EncodedParams::Json(params))
+}
 
 /// Looks up a method by name.
 ///
 /// # Errors
 /// The transport has no such method. The message lists the available methods, or the transports that serve this one.
-pub(crate) fn lookup(name: &str, wire: Wire) -> Result<&'static MethodSpec, Fault> {
+pub(crate) fn lookup(name: &str, wire: Wire) -> Result<&'static Method, Fault> {
     let row = rows().find(|row| row.name == name);
     if let Some(row) = row.filter(|row| row.wires.contains(&wire)) {
         return Ok(row);
@@ -491,7 +245,7 @@ pub(crate) fn lookup(name: &str, wire: Wire) -> Result<&'static MethodSpec, Faul
 }
 
 /// Returns the fault for a method that another transport or component serves.
-pub(crate) fn unserved(row: &MethodSpec) -> Fault {
+pub(crate) fn unserved(row: &Method) -> Fault {
     Fault::new(FaultCode::MethodNotFound, format!("this gateway does not serve {}", row.name))
 }
 
@@ -513,7 +267,7 @@ mod tests {
     use lineside_wire::Role;
 
     use super::*;
-    use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig};
+    use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig, gateway::shared::Shared};
 
     fn certificate(role: Role) -> Arc<PeerIdentity> {
         Arc::new(PeerIdentity {
@@ -531,7 +285,7 @@ mod tests {
     fn a_certificate_may_over_https_what_the_table_of_roles_lets_it_over_quic() {
         let shared = Shared::new(GatewayConfig::default());
         // Methods that only JSON-RPC has are absent from the role table, or address another machine there.
-        let both = |row: &&MethodSpec| row.wires.contains(&Wire::Quic);
+        let both = |row: &&Method| row.wires.contains(&Wire::Quic);
         for row in rows().filter(both) {
             for role in Role::ALL {
                 let Some(permission) = row.permission else { continue };
@@ -544,16 +298,9 @@ mod tests {
     }
 
     #[test]
-    fn every_name_has_one_row_and_every_method_too() {
+    fn every_name_has_one_row() {
         for (at, row) in rows().enumerate() {
             assert!(rows().take(at).all(|above| above.name != row.name));
-            if let Dispatch::Variant(method) = row.dispatch {
-                assert!(
-                    !rows()
-                        .take(at)
-                        .any(|above| matches!(above.dispatch, Dispatch::Variant(other) if other == method))
-                );
-            }
             assert!(!row.wires.is_empty(), "{}", row.name);
             for wire in [Wire::Http, Wire::Socket, Wire::Quic] {
                 let found = lookup(row.name, wire).map(|found| found.name);
@@ -567,10 +314,20 @@ mod tests {
     }
 
     #[test]
+    fn every_param_has_a_summary() {
+        let mut schemas = schemars::SchemaGenerator::default();
+        for row in rows() {
+            for param in row.params(&mut schemas) {
+                assert_ne!(param["summary"], "", "{} {}", row.name, param["name"]);
+            }
+        }
+    }
+
+    #[test]
     fn a_method_that_is_elsewhere_says_where() {
-        let fault = lookup("cluster.watch", Wire::Http).unwrap_err();
+        let fault = lookup("cluster.watch", Wire::Http).err().unwrap();
         assert_eq!(fault.message, "cluster.watch is served over WebSocket (/rpc/ws) and QUIC only");
-        let fault = lookup("models.lost", Wire::Http).unwrap_err();
+        let fault = lookup("models.lost", Wire::Http).err().unwrap();
         assert!(
             fault.message.contains("models.list, models.get") && !fault.message.contains("cluster.watch")
         );

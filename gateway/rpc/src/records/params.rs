@@ -6,6 +6,7 @@ use lineside_gateway_core::{
 };
 use lineside_records::{Filter, RecordId, Search, SeriesQuery, Verdict};
 use lineside_wire::Fault;
+use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
@@ -32,51 +33,76 @@ pub enum Call {
 }
 
 /// The filters of a search, and its page.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SearchParams {
+    /// The earliest time, in milliseconds since 1970.
     from: Option<u64>,
+    /// The end of the period, which is not part of it.
     to: Option<u64>,
+    /// Only those of this model.
     model: Option<String>,
+    /// Only those of this version.
     version: Option<String>,
+    /// Only those of this station.
     station: Option<String>,
+    /// Only those with this part number.
     part: Option<String>,
+    /// Only those with this label.
     label: Option<String>,
+    /// Only those with one of these verdicts.
     #[serde(default)]
     verdict: Vec<Verdict>,
+    /// Only those with an image, or without one.
     image: Option<bool>,
+    /// Only those with a correction, or without one.
     corrected: Option<bool>,
+    /// The `next` of the page before.
+    #[schemars(with = "Option<String>")]
     pub(crate) cursor: Option<RecordId>,
+    /// Maximum number of records.
     pub(crate) limit: Option<usize>,
 }
 
 /// Names one record.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetParams {
+    /// The id of a record.
+    #[schemars(with = "String")]
     pub(crate) id: RecordId,
 }
 
 /// The period and the filters of a series.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SeriesParams {
+    /// The earliest time, in milliseconds since 1970.
     from: Option<u64>,
+    /// The end of the period, which is not part of it.
     to: Option<u64>,
+    /// The length of a bucket, in milliseconds.
     step: Option<u64>,
+    /// Only those of this model.
     model: Option<String>,
+    /// Only those of this version.
     version: Option<String>,
+    /// Only those of this station.
     station: Option<String>,
 }
 
 /// A record's true verdict.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("required" = ["id", "verdict"]))]
 pub struct CorrectParams {
+    /// The id of a record.
+    #[schemars(with = "String")]
     pub(crate) id: RecordId,
-    /// Required, so that only an explicit `null` withdraws a correction.
+    /// The true verdict. It is required, because null withdraws the correction.
     #[serde(deserialize_with = "Option::deserialize")]
     pub(crate) verdict: Option<Verdict>,
+    /// The true label.
     pub(crate) label: Option<String>,
 }
 

@@ -37,9 +37,9 @@ use super::{
 use crate::{
     jsonrpc::{self, Body, Call, Document, Id, Outcome},
     methods::{
-        self,
+        self, Wire,
         json::RpcContext,
-        table::{self, JOBS_SUBSCRIBE, Wire},
+        table::{self, JOBS_SUBSCRIBE},
     },
     services::Shard,
 };

@@ -16,7 +16,10 @@ use super::{Out, session::Session};
 use crate::{
     feed::{SentSections, Snapshot},
     jsonrpc::{self, ErrorObject},
-    methods::table::{self, JOBS_SUBSCRIBE, Wire},
+    methods::{
+        Wire,
+        table::{self, JOBS_SUBSCRIBE},
+    },
 };
 
 /// The minimum interval between member lists. A restarting cluster changes faster than a user can read.

@@ -75,7 +75,7 @@ fn key(gate: &Gate, method: &str) -> String {
     let order = ApiKeyOrder {
         name: "press-7".to_owned(),
         models: vec!["*".to_owned()],
-        methods: vec![method.to_owned()],
+        methods: vec![method.to_owned()].into(),
         lifetime: Some(API_KEY_LIFETIME),
         rate: None,
         burst: None,

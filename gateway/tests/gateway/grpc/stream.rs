@@ -249,7 +249,7 @@ async fn a_stream_answers_a_key_only_as_long_as_it_is_valid() {
     let order = ApiKeyOrder {
         name: "press-7".to_owned(),
         models: vec!["echo".to_owned()],
-        methods: vec!["infer".to_owned()],
+        methods: vec!["infer".to_owned()].into(),
         lifetime: None,
         rate: None,
         burst: None,

@@ -18,13 +18,16 @@ fn binary_and_json_inputs_can_be_mixed() {
         "outputs":[{"name":"x","parameters":{"binary_data":false}},{"name":"y"}],
         "parameters":{"binary_data_output":true,"timeout":1500,"priority":900,"sequence_id":5}}"#;
     let request = read(json, &[1, 2, 3]).unwrap();
-    let flat: Vec<u8> = request.payload.into_chunks().concat();
+    let flat: Vec<u8> = request.tensors.payload.into_chunks().concat();
     assert_eq!((&flat[..2], &flat[64..68], &flat[128..]), (&[1, 2][..], &[1, 0, 255, 255][..], &[3][..]));
     assert_eq!((request.wants.form("x"), request.wants.form("y")), (Form::Json, Form::Binary));
-    assert_eq!((request.priority, request.timeout), (255, Some(Duration::from_micros(1_500))));
-    assert_eq!((request.id.as_deref(), request.session.as_deref()), (Some("7"), Some("5")));
-    assert_eq!(request.params.outputs, ["x", "y"]);
-    assert_eq!(request.params.parameters.keys().collect::<Vec<_>>(), ["sequence_id"]);
+    assert_eq!(
+        (request.tensors.priority, request.tensors.timeout),
+        (255, Some(Duration::from_micros(1_500)))
+    );
+    assert_eq!((request.id.as_deref(), request.tensors.session.as_deref()), (Some("7"), Some("5")));
+    assert_eq!(request.tensors.params.outputs, ["x", "y"]);
+    assert_eq!(request.tensors.params.parameters.keys().collect::<Vec<_>>(), ["sequence_id"]);
 }
 
 #[test]
@@ -34,7 +37,7 @@ fn invalid_request_is_rejected_with_its_reason() {
         let input = |at| format!(r#"{{"name":"{at}","shape":[],"datatype":"INT8","data":1}}"#);
         format!(r#"{{"inputs":[{}]}}"#, (0..count).map(input).collect::<Vec<_>>().join(","))
     };
-    assert_eq!(read(&inputs(256), &[]).map(|request| request.params.inputs.len()), Ok(256));
+    assert_eq!(read(&inputs(256), &[]).map(|request| request.tensors.params.inputs.len()), Ok(256));
     let many = |list: &str, entry: &str| format!(r#"{{"{list}":[{}]}}"#, vec![entry; 1_000].join(","));
     let cases = [
         ("{".to_owned(), "EOF"),
@@ -134,8 +137,8 @@ proptest! {
         let json = format!(r#"{{"inputs":[{{"name":"a","shape":{shape:?},"datatype":"{datatype}",{part}}}]}}"#);
         let model = "add".parse().expect("a model name");
         if let Ok(request) = parse(json.as_bytes(), Bytes::from(binary), model, None) {
-            let payload: Bytes = request.payload.into_chunks().concat().into();
-            prop_assert!(lineside_wire::split_tensors(request.params.inputs, &payload).is_ok());
+            let payload: Bytes = request.tensors.payload.into_chunks().concat().into();
+            prop_assert!(lineside_wire::split_tensors(request.tensors.params.inputs, &payload).is_ok());
         }
     }
 
@@ -171,9 +174,12 @@ fn an_input_is_the_same_whatever_the_order_of_its_members() {
     for members in orders {
         let request = read(&format!(r#"{{"inputs":[{{{members}}}]}}"#), &[]).unwrap();
         assert_eq!(request.made, 8);
-        assert_eq!(request.payload.into_chunks().concat(), [1.0_f32, 2.5].map(f32::to_le_bytes).concat());
         assert_eq!(
-            (&request.params.inputs[0].name[..], &request.params.inputs[0].shape[..]),
+            request.tensors.payload.into_chunks().concat(),
+            [1.0_f32, 2.5].map(f32::to_le_bytes).concat()
+        );
+        assert_eq!(
+            (&request.tensors.params.inputs[0].name[..], &request.tensors.params.inputs[0].shape[..]),
             ("a", &[2][..])
         );
     }
@@ -188,7 +194,7 @@ fn output_form_overrides_the_request_form() {
     let forms = ["a", "b", "c", "d"].map(|name| request.wants.form(name));
     assert_eq!(forms, [Form::Base64, Form::Binary, Form::Json, Form::Base64]);
     assert!(request.wants.any_binary());
-    assert_eq!(request.params.classification, BTreeMap::from([("c".to_owned(), 3)]));
+    assert_eq!(request.tensors.params.classification, BTreeMap::from([("c".to_owned(), 3)]));
 }
 
 #[test]

@@ -108,7 +108,7 @@ mod tests {
                     hash: [0; 32].into(),
                     name: String::new(),
                     models: Vec::new(),
-                    methods: Vec::new(),
+                    methods: Vec::new().into(),
                     expires: Some(10),
                     rate: None,
                     burst: None,

@@ -18,7 +18,7 @@ fn api_key(models: &[&str], methods: &[&str]) -> ApiKey {
         hash: whole.hash().into(),
         name: "press-7".to_owned(),
         models: owned(models),
-        methods: owned(methods),
+        methods: owned(methods).into(),
         expires: None,
         rate: None,
         burst: None,

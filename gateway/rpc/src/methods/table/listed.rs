@@ -1,20 +1,12 @@
-//! The params of the methods that run models.
+//! The params of the methods that run models or jobs, whose decoders are those of HTTP.
 
-use super::{Param, needed, optional};
+use crate::methods::params::{Param, needed, optional};
 
-pub(super) const MODEL: Param = needed("model", "ModelName", "The model's name.");
+const MODEL: Param = needed("model", "ModelName", "The model's name.");
 
-pub(super) const VERSION: Param =
-    optional("version", "ModelVersion", "The version; default: the latest that is ready.");
+const VERSION: Param = optional("version", "ModelVersion", "The version; default: the latest that is ready.");
 const TIMEOUT: Param = optional("timeout_ms", "Milliseconds", "The timeout, from the arrival of the call.");
 const TRACEPARENT: Param = optional("traceparent", "Text", "The caller's trace, as in W3C Trace Context.");
-
-/// The params of `models.load` and `models.unload`.
-pub(super) const CHANGE: &[Param] = &[
-    MODEL,
-    optional("version", "ModelVersion", "The version; default: all."),
-    optional("nodes", "NodeIds", "The nodes; if omitted or empty, all that have the model."),
-];
 
 pub(super) const INFER: &[Param] = &[
     MODEL,
@@ -134,3 +126,22 @@ pub(super) const SUBMIT: &[Param] = &[
     optional("webhook_events_filter", "Texts", "The events to send: start, completed; default: both."),
     optional("wait_s", "Count", "How long to wait for the job to finish, in seconds."),
 ];
+
+pub(super) const LIST_JOBS: &[Param] = &[
+    optional("limit", "Count", "Maximum number of entries."),
+    optional("cursor", "Text", "Pagination cursor: the value after cursor= in `next`."),
+    optional("status", "Text", "Only those in this state."),
+    optional("idempotency_key", "Text", "Only the caller's job with this key, at whichever gateway."),
+];
+
+pub(super) const WATCH_JOB: &[Param] = &[
+    JOB,
+    optional("revision", "Text", "The last revision seen; if omitted, the job is returned immediately."),
+    optional("wait_ms", "Count", "How long to wait for a change; default: 30000."),
+];
+
+pub(super) const SUBSCRIBE: &[Param] = &[optional(
+    "cursor",
+    "Text",
+    "The cursor of the last notification, to resume after it; default: from now.",
+)];
