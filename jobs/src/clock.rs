@@ -13,7 +13,7 @@ use std::{
     },
 };
 
-use lineside_disk::FileWorker;
+use lineside_disk::{FileWorker, StateFile};
 use lineside_wire::time::since_epoch;
 use lineside_wire::wall_clock;
 use rustix::time::{ClockId, clock_gettime};
@@ -83,8 +83,7 @@ impl Clock {
     #[must_use]
     pub fn open(directory: &Path) -> Self {
         let file = directory.join("clock");
-        let saved = lineside_disk::read(&file, FILE_BYTES_MAX).ok().flatten();
-        let saved: Option<Saved> = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let saved: Option<Saved> = StateFile::new(&file, FILE_BYTES_MAX).read().ok().flatten();
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let boot_id = boot_id.trim().to_owned();
         let (offset, is_after_reboot) = resume(saved, &boot_id, Reading::take());

@@ -24,7 +24,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
-use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_disk::StateFile;
 use lineside_node_repository::{
     VersionId,
     settings::{NokDifference, RolloutSteps},
@@ -196,8 +196,8 @@ impl Known {
 impl Rollouts {
     /// Reads the persisted rollouts. `changed` wakes the loader after a decision.
     pub(crate) fn open(file: Option<PathBuf>, changed: Sender<()>) -> Arc<Self> {
-        let read = |file: &PathBuf| match disk::read(file, FILE_BYTES_MAX) {
-            Ok(bytes) => bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()),
+        let read = |file: &PathBuf| match StateFile::new(file, FILE_BYTES_MAX).read() {
+            Ok(rollouts) => rollouts,
             Err(error) => {
                 warn!(file = %file.display(), %error, "the list of rolled back versions cannot be read");
                 None
@@ -218,8 +218,8 @@ impl Rollouts {
 
     fn save(&self, known: &Known) {
         let Some(file) = &self.file else { return };
-        let bytes = serde_json::to_vec(&known.rollouts).unwrap_or_default();
-        if let Err(error) = disk::write_whole(file, &bytes, SECRET_MODE) {
+
+        if let Err(error) = StateFile::new(file, FILE_BYTES_MAX).write(&known.rollouts) {
             warn!(file = %file.display(), %error, "the list of rolled back versions cannot be saved for the \
                 next start");
         }

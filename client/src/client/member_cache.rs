@@ -9,8 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use lineside_certs::disk::SECRET_MODE;
-use lineside_disk::FileWorker;
+use lineside_disk::{FileWorker, StateFile};
 use tracing::warn;
 
 use super::connect::{REFRESH_INTERVAL, Shared, distinct_addresses};
@@ -73,12 +72,9 @@ impl MemberCache {
 }
 
 fn read(path: &Path) -> io::Result<Vec<SocketAddr>> {
-    match lineside_disk::read(path, FILE_BYTES_MAX)? {
-        Some(json) => Ok(serde_json::from_slice(&json)?),
-        None => Ok(Vec::new()),
-    }
+    Ok(StateFile::new(path, FILE_BYTES_MAX).read()?.unwrap_or_default())
 }
 
 fn write(path: &Path, addresses: &[SocketAddr]) -> io::Result<()> {
-    lineside_disk::write_whole(path, &serde_json::to_vec(addresses)?, SECRET_MODE)
+    StateFile::new(path, FILE_BYTES_MAX).write(&addresses)
 }

@@ -9,13 +9,14 @@
 //! | No other user can read a file | [`check_secret`], [`check_directory`], [`tighten_if_empty`] |
 //! | Processes take turns in a directory | [`open_lock`] |
 //! | A virus scanner on Windows fails no read or write | [`open`], [`retry_while_held`] |
+//! | A small state survives a restart | [`StateFile`] |
 //! | File I/O does not block the async runtime | [`FileWorker`] |
 //! | Stores stay within their file system's budget | [`Space`] |
 //!
 //! Only its owner may access a directory of secrets: even a listing would reveal who is a member, and since when.
 //! Ancestor directories are not checked: root controls who can rename them.
 //!
-//! Apart from [text] encodings, this crate knows nothing about file contents. What differs between Unix and Windows
+//! Apart from [text] encodings and JSON, this crate knows nothing about file contents. What differs between Unix and Windows
 //! is in the module `system`. On Windows, a mode without bits for other users becomes an ACL that names only this user.
 //!
 //! # Files
@@ -31,6 +32,7 @@ mod private;
 mod program;
 pub mod secret;
 mod space;
+mod state_file;
 mod system;
 #[cfg(test)]
 #[cfg(unix)]
@@ -52,6 +54,7 @@ pub use owner::{make_private_subdirectory, open_to_append};
 pub use private::{Unsafe, check_directory, check_secret, tighten_if_empty};
 pub use program::own_program;
 pub use space::Space;
+pub use state_file::StateFile;
 pub use system::{LOCK_TIMEOUT, change_stamp, open, open_lock, retry_while_held};
 pub use worker::{FileWorkError, FileWorker};
 

@@ -6,6 +6,7 @@ use std::{
     path::Path,
 };
 
+use lineside_disk::StateFile;
 use lineside_wire::{ModelInfo, ModelName, ModelState, ModelVersion, NodeId};
 
 const FILE: &str = "member-models";
@@ -18,9 +19,7 @@ pub(super) type Models = BTreeSet<(ModelName, ModelVersion)>;
 /// Reads the file. A damaged one counts as empty.
 pub(super) fn read(directory: &Path) -> BTreeMap<NodeId, Models> {
     let path = directory.join(FILE);
-    let read = lineside_disk::read(&path, FILE_BYTES_MAX).and_then(|bytes| {
-        bytes.map_or_else(|| Ok(BTreeMap::new()), |bytes| Ok(serde_json::from_slice(&bytes)?))
-    });
+    let read = StateFile::new(&path, FILE_BYTES_MAX).read().map(Option::unwrap_or_default);
     read.inspect_err(
         |error| tracing::warn!(path = %path.display(), %error, "the remembered models are ignored"),
     )
@@ -28,11 +27,7 @@ pub(super) fn read(directory: &Path) -> BTreeMap<NodeId, Models> {
 }
 
 pub(super) fn write(directory: &Path, models: &BTreeMap<NodeId, Models>) -> io::Result<()> {
-    lineside_disk::write_whole(
-        &directory.join(FILE),
-        &serde_json::to_vec(models)?,
-        lineside_disk::SECRET_MODE,
-    )
+    StateFile::new(directory.join(FILE), FILE_BYTES_MAX).write(models)
 }
 
 /// Describes a model of which only the name and the version are known.

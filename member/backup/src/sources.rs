@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lineside_disk as disk;
+use lineside_disk::StateFile;
 use serde::{Deserialize, Serialize};
 
 /// Written by the member, since its flags are known to it alone. It stays when the member stops.
@@ -34,8 +34,7 @@ impl Sources {
     /// # Errors
     /// The file cannot be read.
     pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
-        let Some(bytes) = disk::read(&data_dir.join(FILE), FILE_BYTES_MAX)? else { return Ok(None) };
-        Ok(Some(serde_json::from_slice(&bytes)?))
+        StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX).read()
     }
 
     /// Notes them for the commands on this machine.
@@ -43,6 +42,6 @@ impl Sources {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
-        disk::write_whole(&data_dir.join(FILE), &serde_json::to_vec(self)?, disk::SECRET_MODE)
+        StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX).write(self)
     }
 }

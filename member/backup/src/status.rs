@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_disk::{self as disk, SECRET_MODE, StateFile};
 use lineside_wire::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -62,8 +62,7 @@ impl Status {
     /// # Errors
     /// The disk refuses.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
-        let bytes = disk::read(&data_dir.join(FILE), FILE_BYTES_MAX)?;
-        Ok(serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default())
+        StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX).read_or_reset()
     }
 
     /// Writes the file of a data directory that nothing else uses.
@@ -73,7 +72,7 @@ impl Status {
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let path = data_dir.join(FILE);
         disk::make_private_subdirectory(path.parent().unwrap_or(data_dir))?;
-        disk::write_whole(&path, &serde_json::to_vec(self)?, SECRET_MODE)
+        StateFile::new(path, FILE_BYTES_MAX).write(self)
     }
 
     /// When the newest complete backup began, at any destination.

@@ -18,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use lineside_disk as disk;
+use lineside_disk::StateFile;
 use lineside_gateway::commissioning::{Label, OfRecipe};
 use lineside_node::{DecodedImage, Sha256};
 use lineside_records::ImageInfo;
@@ -132,9 +133,8 @@ impl ImageSet {
 
     /// The records that were added, by id, also those whose image was deleted since.
     pub(super) fn records(&self) -> io::Result<BTreeMap<String, Label>> {
-        let json = disk::read(&self.directory.join(RECORDS), RECORDS_BYTES_MAX)?;
         // Without a damaged file, records are only offered again.
-        Ok(json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())
+        StateFile::new(self.directory.join(RECORDS), RECORDS_BYTES_MAX).read_or_reset()
     }
 
     pub(super) fn note_records(&self, more: impl IntoIterator<Item = (String, Label)>) -> io::Result<()> {
@@ -144,7 +144,7 @@ impl ImageSet {
         while all.len() > RECORDS_MAX {
             all.pop_first();
         }
-        disk::write_whole(&self.directory.join(RECORDS), &serde_json::to_vec(&all)?, disk::SECRET_MODE)
+        StateFile::new(self.directory.join(RECORDS), RECORDS_BYTES_MAX).write(&all)
     }
 
     fn make_room(&self, images: &[Image], label: Label, new_bytes: u64) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_disk::{self as disk, StateFile};
 use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, ModelName, ModelRemoval, ModelVersion, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -85,19 +85,10 @@ impl KnownModels {
     #[must_use]
     pub fn load(directory: &Path) -> Self {
         let file = directory.join(FILE);
-        match disk::read(&file, BYTES_MAX) {
-            Ok(None) => Self::default(),
-            Ok(Some(bytes)) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(file = %file.display(), %error, "the saved model state cannot be read: it is \
-                    discarded");
-                drop(disk::set_aside(&file));
-                Self::default()
-            }),
-            Err(error) => {
-                tracing::warn!(file = %file.display(), %error, "the saved model state cannot be read");
-                Self::default()
-            }
-        }
+        StateFile::new(&file, BYTES_MAX).read_or_reset().unwrap_or_else(|error| {
+            tracing::warn!(file = %file.display(), %error, "the saved model state cannot be read");
+            Self::default()
+        })
     }
 
     /// Saves the state in `directory`.
@@ -105,8 +96,7 @@ impl KnownModels {
     /// # Errors
     /// The directory cannot be written.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
-        let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
-        disk::write_whole(&directory.join(FILE), &bytes, SECRET_MODE)
+        StateFile::new(directory.join(FILE), BYTES_MAX).write(self)
     }
 
     /// Records that the repository holds a version with this content. `others` are the other members' replicas.

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_certs::{Credentials, Refusal};
-use lineside_disk::{self as disk, FileWorker};
+use lineside_disk::{self as disk, FileWorker, StateFile};
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::state::ClusterState,
@@ -46,11 +46,11 @@ pub(crate) struct Original {
 
 impl Original {
     pub(crate) fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&disk::read(&data_dir.join(FILE), FILE_BYTES_MAX).ok()??).ok()
+        StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX).read().ok()?
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
-        disk::write_whole(&data_dir.join(FILE), &serde_json::to_vec(self)?, disk::SECRET_MODE)
+        StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX).write(self)
     }
 
     /// Fails with `what` if the original responds, or an earlier replacement with the same name does.

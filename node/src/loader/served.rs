@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_disk::StateFile;
 use lineside_node_repository::MODELS_MAX;
 use lineside_wire::{ModelName, ModelVersion};
 use tracing::warn;
@@ -21,7 +21,7 @@ pub(crate) struct ServedVersions {
 impl ServedVersions {
     /// Reads the file. Without one, the highest version of each model serves at once.
     pub(crate) fn open(file: Option<PathBuf>) -> Self {
-        let read = |file: &PathBuf| serde_json::from_slice(&disk::read(file, FILE_BYTES_MAX).ok()??).ok();
+        let read = |file: &PathBuf| StateFile::new(file, FILE_BYTES_MAX).read().ok()?;
         Self { versions: file.as_ref().and_then(read).unwrap_or_default(), file, is_saved: true }
     }
 
@@ -42,8 +42,8 @@ impl ServedVersions {
             self.versions.retain(|name, _| exists(name));
         }
         let Some(file) = &self.file else { return };
-        let bytes = serde_json::to_vec(&self.versions).unwrap_or_default();
-        if let Err(error) = disk::write_whole(file, &bytes, SECRET_MODE) {
+
+        if let Err(error) = StateFile::new(file, FILE_BYTES_MAX).write(&self.versions) {
             warn!(file = %file.display(), %error, "the serving versions cannot be saved for the next start");
         }
     }

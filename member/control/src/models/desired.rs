@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_disk::StateFile;
 use lineside_distribution::{DesiredState, LocalFiles};
 use lineside_mesh::Mesh;
 use lineside_node::{Node, VersionId};
@@ -55,17 +55,11 @@ pub(super) struct Records {
 impl Records {
     /// Reads the file. A damaged one is set aside: the other members have the desired state, too.
     pub(super) fn load(directory: &Path) -> io::Result<Self> {
-        let file = directory.join(FILE);
-        let Some(bytes) = disk::read(&file, FILE_BYTES_MAX)? else { return Ok(Self::default()) };
-        serde_json::from_slice(&bytes).or_else(|error| {
-            tracing::error!(file = %file.display(), %error, "the desired state of models is damaged: it is set aside");
-            disk::set_aside(&file).map(|_| Self::default())
-        })
+        StateFile::new(directory.join(FILE), FILE_BYTES_MAX).read_or_reset()
     }
 
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
-        let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
-        disk::write_whole(&directory.join(FILE), &bytes, SECRET_MODE)
+        StateFile::new(directory.join(FILE), FILE_BYTES_MAX).write(self)
     }
 }
 

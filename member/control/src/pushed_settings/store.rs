@@ -15,6 +15,7 @@ use lineside_certs::{
     AuditEvent, AuditLog, Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest,
 };
 use lineside_disk as disk;
+use lineside_disk::StateFile;
 use lineside_member_config::Stamp;
 use lineside_member_config::{
     ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings,
@@ -616,12 +617,11 @@ fn rank<'a>(trust: &Trust, revision: &'a SettingsRevision) -> (bool, usize, u32,
 }
 
 fn read(data_dir: &Path) -> io::Result<Record> {
-    let bytes = disk::read(&data_dir.join(RECORD_FILE), RECORD_BYTES_MAX)?;
-    bytes.map_or_else(|| Ok(Record::default()), |bytes| Ok(serde_json::from_slice(&bytes)?))
+    Ok(StateFile::new(data_dir.join(RECORD_FILE), RECORD_BYTES_MAX).read()?.unwrap_or_default())
 }
 
 fn write(data_dir: &Path, record: &Record) -> io::Result<()> {
-    disk::write_whole(&data_dir.join(RECORD_FILE), &serde_json::to_vec(record)?, disk::SECRET_MODE)
+    StateFile::new(data_dir.join(RECORD_FILE), RECORD_BYTES_MAX).write(record)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_disk::FileWorker;
+use lineside_disk::{FileWorker, StateFile};
 use lineside_member_config::Config;
 use lineside_member_control::data_dir::state_directory;
 use lineside_records::quality::{Baseline, Quality, Warning};
@@ -81,11 +81,11 @@ impl BaselineWriter {
 }
 
 fn read(path: &Path) -> io::Result<Option<BaselineFile>> {
-    lineside_disk::read(path, FILE_BYTES_MAX)?.map(|bytes| Ok(serde_json::from_slice(&bytes)?)).transpose()
+    StateFile::new(path, FILE_BYTES_MAX).read()
 }
 
 fn write(path: &Path, saved: &BaselineFile) -> io::Result<()> {
-    lineside_disk::write_whole(path, &serde_json::to_vec(saved)?, lineside_disk::SECRET_MODE)
+    StateFile::new(path, FILE_BYTES_MAX).write(saved)
 }
 
 fn path(config: &Config) -> PathBuf {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
-use lineside_disk::{FileWorker, SECRET_MODE};
+use lineside_disk::{FileWorker, SECRET_MODE, StateFile};
 use lineside_member_config::Config;
 use lineside_member_control::{
     cluster::{local_member::LocalMember, state::ClusterState},
@@ -286,8 +286,7 @@ impl Keepers {
 
 /// Blocks. A missing file is an empty ledger.
 fn read(path: &Path) -> io::Result<Ledger> {
-    let Some(bytes) = lineside_disk::read(path, ledger::BYTES_MAX)? else { return Ok(Ledger::default()) };
-    Ok(serde_json::from_slice(&bytes)?)
+    Ok(StateFile::new(path, ledger::BYTES_MAX).read()?.unwrap_or_default())
 }
 
 fn today() -> u64 {

@@ -5,6 +5,7 @@
 
 use std::{io, path::Path};
 
+use lineside_disk::StateFile;
 use lineside_wire::NodeId;
 
 const FILE: &str = "owners.json";
@@ -20,14 +21,13 @@ const FILE_BYTES_MAX: u64 = 4096;
 /// # Errors
 /// The file cannot be read or written.
 pub fn add_owner(directory: &Path, node: NodeId) -> io::Result<Vec<NodeId>> {
-    let path = directory.join(FILE);
-    let bytes = lineside_disk::read(&path, FILE_BYTES_MAX)?.unwrap_or_default();
+    let file = StateFile::new(directory.join(FILE), FILE_BYTES_MAX);
     // A damaged file proves nothing, so the records of former ids count as missing.
-    let mut owners: Vec<NodeId> = serde_json::from_slice(&bytes).unwrap_or_default();
+    let mut owners: Vec<NodeId> = file.read_or_reset()?;
     if !owners.contains(&node) {
         owners.insert(0, node);
         owners.truncate(OWNERS_MAX);
-        lineside_disk::write_whole(&path, &serde_json::to_vec(&owners)?, lineside_disk::SECRET_MODE)?;
+        file.write(&owners)?;
     }
     Ok(owners)
 }

@@ -1,14 +1,14 @@
 //! The results of validation runs on disk, so that a node that restarts need not validate every model again.
 
 use std::{
-    fs::{self, File},
-    io::{self, Read as _},
+    fs::{self},
+    io,
     path::{Path, PathBuf},
     sync::Once,
     time::SystemTime,
 };
 
-use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_disk::StateFile;
 use lineside_node_repository::{
     digest::{Sha256, is_hash},
     settings::Settings,
@@ -37,9 +37,7 @@ pub(super) fn path(cache: &Path, target: &ValidationTarget<'_>, settings: &Setti
 
 /// Reads a cached result. A corrupt file counts as a miss, so the model is validated again and the file is rewritten.
 pub(super) fn read(path: &Path) -> Option<ValidationResult> {
-    let mut bytes = Vec::new();
-    File::open(path).ok()?.take(LINE_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
-    serde_json::from_slice(&bytes).ok()
+    StateFile::new(path, LINE_BYTES_MAX as u64).read().ok()?
 }
 
 /// Ensures that a full disk is logged once, not for each model.
@@ -60,7 +58,7 @@ pub(super) fn write(path: &Path, result: &ValidationResult) {
 
 fn write_atomically(path: &Path, result: &ValidationResult) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
-    disk::write_whole(path, &serde_json::to_vec(result)?, SECRET_MODE)
+    StateFile::new(path, LINE_BYTES_MAX as u64).write(result)
 }
 
 /// Evicts the oldest files beyond the limit, including those of interrupted writes.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io, net::IpAddr, path::Path};
 
+use lineside_disk::StateFile;
 use lineside_mesh::PeerAddresses;
 use lineside_wire::NodeId;
 use serde::{Deserialize, Serialize};
@@ -24,8 +25,7 @@ pub(crate) struct SavedAddresses {
 impl SavedAddresses {
     /// Reads the file (blocking). An unreadable file counts as empty, since it holds only hints.
     pub(crate) fn read(path: &Path) -> Self {
-        let read = lineside_disk::read(path, FILE_BYTES_MAX)
-            .and_then(|bytes| bytes.map(|bytes| Ok(serde_json::from_slice(&bytes)?)).transpose());
+        let read = StateFile::new(path, FILE_BYTES_MAX).read();
         read.unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "the saved addresses are damaged and ignored");
             None
@@ -35,6 +35,6 @@ impl SavedAddresses {
 
     /// Writes the file (blocking).
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
-        lineside_disk::write_whole(path, &serde_json::to_vec(self)?, lineside_disk::SECRET_MODE)
+        StateFile::new(path, FILE_BYTES_MAX).write(self)
     }
 }

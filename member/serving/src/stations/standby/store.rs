@@ -9,6 +9,7 @@ use std::{
 };
 
 use lineside_disk as disk;
+use lineside_disk::StateFile;
 use lineside_member_control::data_dir::state_directory;
 use lineside_wire::time::unix_ms;
 use lineside_wire::wall_clock;
@@ -131,8 +132,9 @@ impl Directory {
 }
 
 fn load(file: &Path, now: &Moment) -> io::Result<BTreeMap<String, Stored>> {
-    let Some(bytes) = disk::read(file, FILE_BYTES_MAX)? else { return Ok(BTreeMap::new()) };
-    let mut contents: Contents = serde_json::from_slice(&bytes)?;
+    let Some(mut contents) = StateFile::<Contents>::new(file, FILE_BYTES_MAX).read()? else {
+        return Ok(BTreeMap::new());
+    };
     if contents.format != FORMAT {
         return Err(io::Error::other("a later release has written it"));
     }
@@ -145,7 +147,7 @@ fn load(file: &Path, now: &Moment) -> io::Result<BTreeMap<String, Stored>> {
 }
 
 fn write(file: &Path, contents: &Contents) -> io::Result<()> {
-    disk::write_whole(file, &serde_json::to_vec(contents)?, disk::SECRET_MODE)
+    StateFile::new(file, FILE_BYTES_MAX).write(contents)
 }
 
 /// Tests that `file` is writable. It is unlinked before the write, so the bytes take up space but never reach the disk.
