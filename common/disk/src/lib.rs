@@ -16,8 +16,9 @@
 //! Only its owner may access a directory of secrets: even a listing would reveal who is a member, and since when.
 //! Ancestor directories are not checked: root controls who can rename them.
 //!
-//! Apart from [text] encodings and JSON, this crate knows nothing about file contents. What differs between Unix and Windows
-//! is in the module `system`. On Windows, a mode without bits for other users becomes an ACL that names only this user.
+//! Apart from [text] encodings and JSON, this crate knows nothing about file contents. What differs between Unix and
+//! Windows is in the module `system`. On Windows, a mode without bits for other users becomes an ACL that names only
+//! this user.
 //!
 //! # Files
 //!
@@ -52,7 +53,7 @@ use cut::Step;
 
 pub use owner::{make_private_subdirectory, open_to_append};
 pub use private::{Unsafe, check_directory, check_secret, tighten_if_empty};
-pub use program::own_program;
+pub use program::{own_command, own_program};
 pub use space::Space;
 pub use state_file::StateFile;
 pub use system::{LOCK_TIMEOUT, change_stamp, open, open_lock, retry_while_held};

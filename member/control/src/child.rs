@@ -42,8 +42,8 @@ pub async fn replay<T: DeserializeOwned>(
 
 /// Prepares a subcommand of `lineside models` for this member.
 pub fn models(subcommand: &str, config: &Config) -> io::Result<Command> {
-    let mut command = Command::new(lineside_disk::own_program()?);
-    command.args(["models", subcommand, "--data-dir"]).arg(absolute(config.data_dir())?);
+    let mut command = Command::from(lineside_disk::own_command("models")?);
+    command.args([subcommand, "--data-dir"]).arg(absolute(config.data_dir())?);
     if let Some(library) = &config.node.onnxruntime {
         command.arg("--onnxruntime").arg(absolute(library)?);
     }

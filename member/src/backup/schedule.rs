@@ -138,8 +138,8 @@ fn diagnostics(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagn
 /// Runs one backup in a child process. Dropping the future kills the child.
 async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String> {
     let cannot_run = |error: std::io::Error| format!("cannot run `lineside backup`: {error}");
-    let mut command = Command::new(lineside_disk::own_program().map_err(cannot_run)?);
-    command.args(["backup", "--for-member", "--data-dir"]).arg(config.data_dir());
+    let mut command = Command::from(lineside_disk::own_command("backup").map_err(cannot_run)?);
+    command.args(["--for-member", "--data-dir"]).arg(config.data_dir());
     // Pass the effective settings, since the file may have changed without a reload. A backup to another directory
     // would leave this one due.
     command.args(&config.backup.directory.0).arg(format!("--keep={}", config.backup.keep));
@@ -149,7 +149,7 @@ async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String
     if let Some(file) = &source.file {
         command.arg("--config").arg(file);
     }
-    let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(cannot_run)?;
+    let output = command.kill_on_drop(true).output().await.map_err(cannot_run)?;
     let errors = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         let notes = errors.trim();

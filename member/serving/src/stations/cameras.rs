@@ -321,8 +321,8 @@ fn store(directory: &Path, files: Vec<(String, Option<Secret>)>) -> io::Result<(
 /// Lists the cameras by running `lineside cameras`, because no camera driver may run in this process.
 async fn list() -> Value {
     let run = async {
-        let mut command = Command::new(disk::own_program()?);
-        command.args(["cameras", "--output", "json"]).stdin(Stdio::null()).kill_on_drop(true);
+        let mut command = Command::from(disk::own_command("cameras")?);
+        command.args(["--output", "json"]).kill_on_drop(true);
         timeout(LIST_TIMEOUT, command.output()).await?
     };
     let problem = match run.await {

@@ -68,8 +68,8 @@ impl<'a> Process<'a> {
         let patience = if settings.role == Role::Standby { Duration::ZERO } else { RELEASE_TIMEOUT };
         let spawn = async || {
             let (ours, theirs) = net::UnixStream::pair()?;
-            let mut command = Command::new(lineside_disk::own_program()?);
-            command.arg0("lineside").arg(SUBCOMMAND).stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
+            let mut command = Command::from(lineside_disk::own_command(SUBCOMMAND)?);
+            command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
             ours.set_nonblocking(true)?;
             let mut socket = BufReader::new(UnixStream::from_std(ours)?);
             socket.write_all(format!("{}\n", serde_json::to_string(settings)?).as_bytes()).await?;
