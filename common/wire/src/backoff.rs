@@ -8,6 +8,34 @@ pub fn exponential(base: Duration, doublings: u32, max: Duration) -> Duration {
     base.saturating_mul(2_u32.saturating_pow(doublings)).min(max)
 }
 
+/// The state of [`exponential`] delays.
+#[derive(Clone, Copy, Debug)]
+pub struct Backoff {
+    min: Duration,
+    max: Duration,
+    failures: u32,
+}
+
+impl Backoff {
+    /// Begins at `min`, and ends at `max`.
+    #[must_use]
+    pub const fn new(min: Duration, max: Duration) -> Self {
+        Self { min, max, failures: 0 }
+    }
+
+    /// Counts a failure, and returns the delay before the next attempt.
+    pub fn after_failure(&mut self) -> Duration {
+        let delay = exponential(self.min, self.failures, self.max);
+        self.failures = self.failures.saturating_add(1);
+        delay
+    }
+
+    /// Begins again at the shortest delay.
+    pub const fn reset(&mut self) {
+        self.failures = 0;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lineside_wire::backoff;
 use tokio::time::sleep;
 
 /// The first delay before reconnecting. It doubles with each attempt.
@@ -11,11 +12,11 @@ const DELAY_MIN: Duration = Duration::from_millis(500);
 const DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// The delay before the next connection attempt.
-pub(crate) struct Backoff(Duration);
+pub(crate) struct Backoff(backoff::Backoff);
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self(DELAY_MIN)
+        Self(backoff::Backoff::new(DELAY_MIN, DELAY_MAX))
     }
 }
 
@@ -23,13 +24,12 @@ impl Backoff {
     /// Resets the delay if the connection that ended had lasted longer than [`DELAY_MAX`].
     pub(crate) fn reset_if_stable(&mut self, uptime: Duration) {
         if uptime > DELAY_MAX {
-            *self = Self::default();
+            self.0.reset();
         }
     }
 
     pub(crate) async fn wait(&mut self) {
         // Jitter keeps the members from all reconnecting at once when their broker returns.
-        sleep(self.0.mul_f64(rand::random_range(0.5..1.0))).await;
-        self.0 = (self.0 * 2).min(DELAY_MAX);
+        sleep(self.0.after_failure().mul_f64(rand::random_range(0.5..1.0))).await;
     }
 }

@@ -10,6 +10,7 @@ use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
 use lineside_member_control::cluster::local_member::LocalMember;
+use lineside_wire::backoff::Backoff;
 use lineside_wire::time::unix_seconds;
 use lineside_wire::{Diagnostic, Severity, wall_clock};
 use tokio::{
@@ -51,7 +52,7 @@ impl BackupSchedule {
         let mut running: Option<BoxFuture<'static, Result<(), String>>> = None;
         // The start and the failure of the last scheduled backup, which may not have written the status file.
         let (mut started, mut failed) = (0, None::<(u64, String)>);
-        let (mut backoff, mut not_before) = (RETRY_MIN, Instant::now());
+        let (mut backoff, mut not_before) = (Backoff::new(RETRY_MIN, RETRY_MAX), Instant::now());
         let mut config = Arc::clone(&self.settings.borrow_and_update());
         loop {
             let (current, source, before) = (Arc::clone(&config), self.source.clone(), saved.take());
@@ -91,8 +92,10 @@ impl BackupSchedule {
                 () = sleep(CHECK_INTERVAL) => {}
                 Some(result) = OptionFuture::from(running.as_mut()) => {
                     running = None;
-                    not_before = Instant::now() + backoff.min(config.backup.interval);
-                    backoff = if result.is_ok() { RETRY_MIN } else { RETRY_MAX.min(backoff * 2) };
+                    not_before = Instant::now() + backoff.after_failure().min(config.backup.interval);
+                    if result.is_ok() {
+                        backoff.reset();
+                    }
                     failed = result.err().map(|why| (started, why));
                 }
                 Ok(()) = self.settings.changed() => {

@@ -20,7 +20,7 @@ use std::{
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use lineside_certs::{CertificateRequest, Identity, Issued, Refusal};
 use lineside_mesh::{DialError, Refuser, RenewExpiredError};
-use lineside_wire::SignedTrust;
+use lineside_wire::{SignedTrust, backoff};
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
 use tokio::{
@@ -110,12 +110,12 @@ impl Refusals {
 #[derive(Debug)]
 pub(crate) struct Backoff {
     due: Instant,
-    delay: Duration,
+    delays: backoff::Backoff,
 }
 
 impl Backoff {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { due: now, delay: BACKOFF_MIN }
+        Self { due: now, delays: backoff::Backoff::new(BACKOFF_MIN, BACKOFF_MAX) }
     }
 
     pub(crate) const fn due(&self) -> Instant {
@@ -124,8 +124,7 @@ impl Backoff {
 
     /// Backs off for at least `retry_after`, with jitter so that machines that booted together do not retry together.
     pub(crate) fn on_failure(&mut self, retry_after: Duration, now: Instant, rng: &mut StdRng) {
-        self.due = now + self.delay.max(retry_after).mul_f64(rng.random_range(1.0..1.5));
-        self.delay = BACKOFF_MAX.min(2 * self.delay);
+        self.due = now + self.delays.after_failure().max(retry_after).mul_f64(rng.random_range(1.0..1.5));
     }
 
     /// Shortens the wait, because there is an untried address.

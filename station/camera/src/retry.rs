@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lineside_wire::backoff;
+
 /// First wait before a restart. It doubles while no image arrives.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 
@@ -23,14 +25,18 @@ const STANDBY_BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct Backoff {
-    next: Duration,
+    next: backoff::Backoff,
     next_login: Duration,
     standby: Duration,
 }
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self { next: BACKOFF_MIN, next_login: LOGIN_BACKOFF_MIN, standby: STANDBY_BACKOFF_MIN }
+        Self {
+            next: backoff::Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            next_login: LOGIN_BACKOFF_MIN,
+            standby: STANDBY_BACKOFF_MIN,
+        }
     }
 }
 
@@ -42,9 +48,7 @@ impl Backoff {
     }
 
     pub(crate) fn after_failure(&mut self) -> Duration {
-        let wait = self.next;
-        self.next = BACKOFF_MAX.min(wait * 2);
-        wait
+        self.next.after_failure()
     }
 
     /// For a standby whose connection has had images. A camera with room for one stream may end the older one.
