@@ -40,9 +40,7 @@ impl Problems {
             // Update both atomically: a settings push treats a member that reports neither as healthy.
             let changed = local.change(|state| {
                 state.problems = self.current(&statuses);
-                state.diagnostics.retain(|diagnostic| diagnostic.about != subject::CONNECTING);
-                state.diagnostics.extend(brokers::connecting(&self.brokers, &statuses));
-                state.diagnostics.sort();
+                state.set_diagnostics(subject::CONNECTING, brokers::connecting(&self.brokers, &statuses));
             });
             if let Some(state) = changed {
                 discovery.own(state);

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lineside_wire::{
-    CallContext, EncodedFrame, Fault, FaultCode, Message, NodeId, PayloadBuilder, RequestId, RunReport,
-    shared_part,
+    CallContext, EncodedFrame, Fault, FaultCode, MemberRow, Message, NodeId, PayloadBuilder, RequestId,
+    RunReport, shared_part,
 };
 
 use crate::frames::Frame;
@@ -17,6 +17,12 @@ pub struct Destination {
     pub node: NodeId,
     /// The address that the peer listens on.
     pub address: SocketAddr,
+}
+
+impl From<&MemberRow> for Destination {
+    fn from(row: &MemberRow) -> Self {
+        Self { node: row.node, address: row.address }
+    }
 }
 
 /// An outgoing request. Clone it to retry.

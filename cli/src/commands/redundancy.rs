@@ -19,12 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the holdings of each present member that reports them in time.
 pub(super) async fn holdings(client: &Client, rows: &[MemberRow]) -> BTreeMap<NodeId, Holdings> {
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
-    let requests = present.map(|row| row.node).map(|node| async move {
-        let holdings = timeout(TIMEOUT, client.ask_member(node, roles::MEMBER_HOLDINGS, &Empty {})).await;
-        Some((node, holdings.ok()?.ok()?))
-    });
-    let responses: Vec<Option<(NodeId, Holdings)>> = join_all(requests).await;
-    responses.into_iter().flatten().collect()
+    let responses = client.pool().ask_all(present, roles::MEMBER_HOLDINGS, &Empty {}, TIMEOUT).await;
+    responses.into_iter().filter_map(|(row, holdings)| Some((row.node, holdings.ok()?))).collect()
 }
 
 /// Returns what the cluster would lack without one member.

@@ -226,16 +226,12 @@ async fn call_nodes(
 ) -> Result<Vec<NodeRollout>, Failure> {
     let is_node =
         |row: &&MemberRow| row.role == Some(Role::Node) && row.state.parse().is_ok_and(Standing::is_present);
-    let until = Instant::now() + RESPONSE_TIMEOUT;
-    let calls = rows.iter().filter(is_node).map(async |row| {
-        let to = Destination { node: row.node, address: row.address };
-        let response = client.pool().ask_at(to, method::MODELS_ROLLOUT, params, until).await;
-        (row, response)
-    });
+    let calls =
+        client.pool().ask_all(rows.iter().filter(is_node), method::MODELS_ROLLOUT, params, RESPONSE_TIMEOUT);
     let mut rollouts = Vec::new();
     let mut last_error = None;
     let mut is_accepted = params.order.is_none();
-    for (row, response) in join_all(calls).await {
+    for (row, response) in calls.await {
         let response: Result<RolloutResult, AskError> = response;
         match response {
             Ok(result) => {

@@ -171,7 +171,7 @@ async fn check(
     let mut result =
         GatewayChecks { name: gateway.name.clone(), checks: Vec::new(), error: gateway.error.clone() };
     if result.error.is_none() {
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         let deadline = Instant::now() + CHECK_TIMEOUT + CHECK_GRACE;
         match client.pool().ask_at(to, method::UPSTREAMS_CHECK, params, deadline).await {
             Ok(CheckResult { checks }) => result.checks = checks,

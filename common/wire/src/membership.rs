@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, LoadReport, ModelInfo, NodeId, Role, SharedModels, Standing, TrustStamp};
+use crate::{
+    ClusterId, Diagnostic, LoadReport, ModelInfo, NodeId, Role, Severity, SharedModels, Standing, TrustStamp,
+};
 
 /// The maximum number of a member's addresses that peers dial: enough for a few interfaces with both IPv4 and IPv6.
 pub const MEMBER_ADDRESSES_MAX: usize = 8;
@@ -72,7 +74,7 @@ pub struct MemberState {
     pub problems: BTreeMap<String, String>,
     /// The problems and warnings that the member has detected, each with the affected model, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub diagnostics: Vec<crate::Diagnostic>,
+    pub diagnostics: Vec<Diagnostic>,
     /// The labels that an operator has assigned to the machine (`member.labels`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -134,6 +136,24 @@ impl MemberState {
             settings: None,
             model_loads: LoadCounts { loads: 0, evictions: 0 },
         }
+    }
+
+    /// Replaces the diagnostics of one subject.
+    pub fn set_diagnostics(&mut self, about: &str, new: impl IntoIterator<Item = Diagnostic>) {
+        self.diagnostics.retain(|diagnostic| diagnostic.about != about);
+        self.diagnostics.extend(new);
+        self.diagnostics.sort();
+    }
+
+    /// Returns all that the member reports, as one list. The wire has two: `problems` is the older form.
+    pub fn all_diagnostics(&self) -> impl Iterator<Item = Diagnostic> {
+        let problem = |(about, message): (&String, &String)| Diagnostic {
+            severity: Severity::Problem,
+            about: about.clone(),
+            model: None,
+            message: message.clone(),
+        };
+        self.problems.iter().map(problem).chain(self.diagnostics.iter().cloned())
     }
 
     /// Returns the announced address, then the additional ones: at most [`MEMBER_ADDRESSES_MAX`].

@@ -137,5 +137,5 @@ fn holder(rows: &[MemberRow], model: &ModelInfo) -> Option<Destination> {
         row.state.parse() == Ok(Standing::Alive)
             && models.any(|own| own.name == model.name && own.version == model.version)
     };
-    rows.iter().find(has).map(|row| Destination { node: row.node, address: row.address })
+    rows.iter().find(has).map(Destination::from)
 }

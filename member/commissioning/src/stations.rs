@@ -371,7 +371,7 @@ impl Stations {
             return Box::pin(self.directory.carry_out(order)).await;
         }
         let client = self.connect(ca).await?;
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         let call = client.pool().transport().call(to, Outbound::new(roles::STATIONS_CAMERA, order));
         let unreachable =
             |why: String| Fault::new(FaultCode::Unreachable, format!("{} does not respond: {why}", row.name));

@@ -89,23 +89,24 @@ impl BackupSchedule {
                 self.discovery.own(state);
             }
             tokio::select! {
-                () = sleep(CHECK_INTERVAL) => {}
-                Some(result) = OptionFuture::from(running.as_mut()) => {
-                    running = None;
-                    not_before = Instant::now() + backoff.after_failure().min(config.backup.interval);
-                    if result.is_ok() {
-                        backoff.reset();
-                    }
-                    failed = result.err().map(|why| (started, why));
-                }
-                Ok(()) = self.settings.changed() => {
-                    let new = Arc::clone(&self.settings.borrow_and_update());
-                    if new.backup != config.backup {
-                        (running, failed, backoff, not_before) = (None, None, RETRY_MIN, Instant::now());
-                    }
-                    config = new;
-                }
-            }
+                            () = sleep(CHECK_INTERVAL) => {}
+                            Some(result) = OptionFuture::from(running.as_mut()) => {
+                                running = None;
+                                not_before = Instant::now() + backoff.after_failure().min(config.backup.interval);
+                                if result.is_ok() {
+                                    backoff.reset();
+                                }
+                                failed = result.err().map(|why| (started, why));
+                            }
+                            Ok(()) = self.settings.changed() => {
+                                let new = Arc::clone(&self.settings.borrow_and_update());
+                                if new.backup != config.backup {
+                                    (running, failed, not_before) = (None, None, Instant::now());
+            backoff.reset();
+                                }
+                                config = new;
+                            }
+                        }
         }
     }
 }

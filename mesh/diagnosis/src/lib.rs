@@ -243,8 +243,7 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
         let named = |about: &str, message: &str| {
             ClusterDiagnostic::problem(about, format!("{}: {message}", label(rows, row))).with_member(row)
         };
-        found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
-        for report in member.diagnostics.iter().filter(|report| report.about != subject::CONNECTING) {
+        for report in member.all_diagnostics().filter(|report| report.about != subject::CONNECTING) {
             let is_from_trust_list = FROM_TRUST_LIST.contains(&report.about.as_str());
             if is_from_trust_list && speaker != Some(row.node) {
                 continue;
@@ -256,11 +255,7 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
             } else {
                 named(&report.about, &report.message)
             };
-            found.push(ClusterDiagnostic {
-                severity: report.severity,
-                model: report.model.clone(),
-                ..diagnostic
-            });
+            found.push(ClusterDiagnostic { severity: report.severity, model: report.model, ..diagnostic });
         }
     }
     found

@@ -136,7 +136,7 @@ async fn transfer(
     let mut payload = PayloadBuilder::new();
     payload.push(packed.into());
     let call = Outbound { payload, ..Outbound::new(roles::CERTS_HOST, Empty {}) };
-    let call = client.pool().transport().call(Destination { node: row.node, address: row.address }, call);
+    let call = client.pool().transport().call(Destination::from(row), call);
     let unknown =
         |why: String| Failure::new(Exit::Unreachable, what, why, "it may have the key: repeat the command");
     match timeout(TRANSFER_TIMEOUT, call)

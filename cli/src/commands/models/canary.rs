@@ -43,8 +43,7 @@ pub(super) async fn check(
     let mut engine = serving.engine.clone();
     if serving.state != ModelState::Ready {
         let params = ModelParams { model: serving.name.clone(), version: Some(serving.version) };
-        let (to, until) =
-            (Destination { node: row.node, address: row.address }, Instant::now() + LOAD_TIMEOUT);
+        let (to, until) = (Destination::from(row), Instant::now() + LOAD_TIMEOUT);
         let loaded = client.pool().ask_at(to, method::MODELS_LOAD, &params, until).await;
         let ModelsResult { mut models } = loaded.map_err(|error| {
             format!("version {} cannot be loaded to compare it with: {error}", serving.version)

@@ -172,7 +172,7 @@ async fn call_gateway(
     let deadline = Instant::now() + CHANGE_WITHIN;
     let mut response: Result<ChangeResult, AskError> = Err(AskError::NoMember);
     for row in gateways(rows) {
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         response = client.pool().ask_at(to, method, params, deadline).await;
         match &response {
             Err(AskError::Broken { .. }) => {}
@@ -206,7 +206,7 @@ async fn call_node(
     rows: &[MemberRow],
     row: &MemberRow,
 ) -> NodeOutcome {
-    let to = Destination { node: row.node, address: row.address };
+    let to = Destination::from(row);
     let deadline = Instant::now() + CHANGE_WITHIN;
     let response: Result<ModelsResult, AskError> = client.pool().ask_at(to, method, params, deadline).await;
     let (absent, models, error) = match response {

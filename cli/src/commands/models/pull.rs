@@ -219,7 +219,7 @@ pub(super) async fn download(
 async fn fetch_piece(client: &Client, holders: &[&MemberRow], params: PieceParams) -> Result<Bytes, String> {
     let mut why = "no member has it".to_owned();
     for row in holders {
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         let call = Outbound::new(method::MODELS_PIECE, params);
         let parts = client.pool().transport().call_streaming(to, call);
         match timeout(RESPONSE_TIMEOUT, joined_payloads(parts, PIECE_BYTES as usize)).await {
@@ -240,7 +240,7 @@ async fn call_any<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
 ) -> Result<(R, Bytes), String> {
     let mut why = "no member has it".to_owned();
     for row in holders {
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         let call = client.pool().transport().call(to, Outbound::new(method, params));
         match timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(reply)) => match decode_part(&reply.result) {

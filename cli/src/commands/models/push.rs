@@ -394,7 +394,7 @@ async fn send(
         let row = targets.next().expect("there is one, and the last one's response counts");
         let member = label(rows, row);
         let mut sent = 0;
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         if targets.peek().is_some()
             && let Err(error @ AskError::Broken { .. }) = client.ping(row.node).await
         {

@@ -374,7 +374,7 @@ async fn call<R: DeserializeOwned>(
     method: &'static str,
     params: &(impl Serialize + Sync),
 ) -> Result<R, Failure> {
-    let to = Destination { node: row.node, address: row.address };
+    let to = Destination::from(row);
     let result = client.pool().ask_at(to, method, params, Instant::now() + RESPONSE_TIMEOUT).await;
     result.map_err(|error| not_answered_by(&row.name, &error))
 }

@@ -100,7 +100,7 @@ fn is_present(row: &MemberRow) -> bool {
 }
 
 pub fn target(row: &MemberRow) -> Target {
-    Target { to: Destination { node: row.node, address: row.address }, name: row.name.clone() }
+    Target { to: Destination::from(row), name: row.name.clone() }
 }
 
 fn failed(row: &MemberRow, reason: &str) -> NodeChange {

@@ -143,11 +143,7 @@ impl LocalMember {
         // Problems sort before warnings, so that the limit never hides that the cluster is degraded.
         new.sort();
         new.truncate(problem::DIAGNOSTICS_PER_SUBJECT_MAX);
-        self.change(|state| {
-            state.diagnostics.retain(|diagnostic| diagnostic.about != about);
-            state.diagnostics.extend(new);
-            state.diagnostics.sort();
-        })
+        self.change(|state| state.set_diagnostics(about, new))
     }
 
     /// Updates the state. If anything changed, increments the revision and returns the new state.

@@ -158,7 +158,7 @@ impl Inheritance {
         let copies: Vec<_> = copies.collect();
         let holders_of = |base: &ModelCopy| {
             let same = copies.iter().filter(|(_, copy)| copy.manifest == base.manifest);
-            same.map(|(row, _)| Destination { node: row.node, address: row.address }).collect::<Vec<_>>()
+            same.map(|(row, _)| Destination::from(*row)).collect::<Vec<_>>()
         };
         // If members disagree, prefer the content that most of them serve.
         let rank = |copy: &&ModelCopy| (copy.version, holders_of(copy).len(), copy.changed_ms);

@@ -108,8 +108,7 @@ impl KnownBadParts {
         gateways.sort_by_key(|row| row.node != self.own);
         let filter = Filter { model: Some(model.to_string()), has_image: Some(true), ..Filter::default() };
         for row in gateways {
-            let records =
-                RecordsClient::new(self.mesh.clone(), Destination { node: row.node, address: row.address });
+            let records = RecordsClient::new(self.mesh.clone(), Destination::from(row));
             let search = records.search(Search { filter: filter.clone(), cursor: None, limit: 1 });
             if let Ok(Ok(found)) = timeout(SEARCH_TIMEOUT, search).await {
                 return !found.page.records.is_empty();

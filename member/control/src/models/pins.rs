@@ -138,7 +138,7 @@ async fn desired(mesh: &Mesh, rows: &[MemberRow], name: &ModelName) -> DesiredSt
     if let Some(row) = push_targets(rows).into_iter().next() {
         let call =
             Outbound::new(method::MODELS_DESIRED, DesiredParams { model: Some(name.clone()), after: None });
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         if let Ok(Ok(reply)) = timeout(DESIRED_TIMEOUT, mesh.call(to, call)).await
             && let Ok(DesiredResult { models, .. }) = decode_part(&reply.result)
         {

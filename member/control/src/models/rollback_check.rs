@@ -56,9 +56,7 @@ pub async fn check_rollback(
 ) -> Result<RollbackCheck, Fault> {
     for row in push_targets(rows) {
         let call = Outbound::new(roles::MODELS_CHECK_ROLLBACK, params.clone());
-        match timeout(TRIAL_TIMEOUT, mesh.call(Destination { node: row.node, address: row.address }, call))
-            .await
-        {
+        match timeout(TRIAL_TIMEOUT, mesh.call(Destination::from(row), call)).await {
             Ok(Ok(reply)) => {
                 let check: RollbackCheck = decode_part(&reply.result)?;
                 if check.trial.is_some() {

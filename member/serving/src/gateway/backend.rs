@@ -388,7 +388,7 @@ impl ClusterBackend {
             return Err(offline(&row.name, &Standing::phrase_of(&row.state)));
         }
         let call = Outbound::new(method::JOBS_FORWARD, request);
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         match timeout_at(deadline, self.pool.transport().call(to, call)).await {
             Ok(Ok(reply)) => Ok((decode_part(&reply.result)?, reply.payload)),
             Ok(Err(CallFailure::Fault { fault, .. })) => Err(fault),

@@ -248,7 +248,7 @@ impl ModelUpload for Upload {
             let mut members = push.targets(roster.rows()).map_err(fault_of)?.into_iter().peekable();
             let outcome = loop {
                 let row = members.next().expect("there is a target, and the last one ends the loop");
-                let to = Destination { node: row.node, address: row.address };
+                let to = Destination::from(row);
                 match Box::pin(push.send(&self.mesh, to, |_| {})).await {
                     Err(PushError::Refused(fault))
                         if matches!(fault.code, FaultCode::LimitExceeded | FaultCode::Busy)

@@ -107,7 +107,7 @@ impl Directory {
         if row.node == self.own {
             self.query_local(request, deadline).await
         } else if is_present(row) {
-            let to = Destination { node: row.node, address: row.address };
+            let to = Destination::from(row);
             RecordsClient::of_member(self.mesh.clone(), to).call(request, deadline).await
         } else {
             Err(Fault::new(FaultCode::Unreachable, "it is away"))

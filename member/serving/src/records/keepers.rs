@@ -243,7 +243,7 @@ impl Keepers {
     async fn exchange(&self, row: &MemberRow, deadline: Instant) -> bool {
         let changes = self.state().changes;
         let call = Outbound { payload: self.payload(), ..Outbound::new(roles::RECORDS_KEEPERS, Empty {}) };
-        let to = Destination { node: row.node, address: row.address };
+        let to = Destination::from(row);
         let is_done = match timeout_at(deadline, self.mesh.call(to, call)).await {
             Ok(Ok(reply)) => self.merge(&reply.payload).is_ok(),
             Ok(Err(_)) | Err(_) => false,

@@ -142,7 +142,7 @@ impl Directory {
     /// Returns the destination of the member with this name or id, or why that member runs no station.
     pub(super) fn destination(&self, member: &str) -> Result<Destination, String> {
         let roster = self.cluster_state.roster();
-        place(member, roster.rows()).map(|row| Destination { node: row.node, address: row.address })
+        place(member, roster.rows()).map(Destination::from)
     }
 
     pub(super) fn is_here(&self, member: &str) -> bool {

@@ -39,7 +39,7 @@ impl Directory {
             let row = place_any(station, roster.rows()).map_err(|why| not_running(name, &why))?;
             return Ok(match &station.standby {
                 Some(standby) => Location::Pair([station.member.clone(), standby.clone()], station.deadline),
-                None => Location::One(Destination { node: row.node, address: row.address }),
+                None => Location::One(Destination::from(row)),
             });
         }
         // The station may be in another member's own file. The first match ends the search, so that the part is not

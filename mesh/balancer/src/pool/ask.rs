@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
-use lineside_wire::{CallContext, Fault, NodeId, decode_part, method};
+use lineside_wire::{CallContext, Fault, MemberRow, NodeId, decode_part, method};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, timeout_at};
 
@@ -118,6 +119,25 @@ impl<T: Transport> Pool<T> {
         } else {
             left
         }
+    }
+
+    /// Sends a query to several members at once, and returns the outcome for each, in their order.
+    pub async fn ask_all<'a, P, R>(
+        &self,
+        rows: impl IntoIterator<Item = &'a MemberRow>,
+        method: &'static str,
+        params: &P,
+        within: Duration,
+    ) -> Vec<(&'a MemberRow, Result<R, AskError>)>
+    where
+        P: Serialize + Sync,
+        R: DeserializeOwned,
+    {
+        let until = Instant::now() + within;
+        join_all(
+            rows.into_iter().map(async |row| (row, self.ask_at(row.into(), method, params, until).await)),
+        )
+        .await
     }
 
     /// Sends a query to one member, without failover.

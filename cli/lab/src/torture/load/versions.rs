@@ -188,7 +188,7 @@ fn version_to_push(version: u64) -> anyhow::Result<(Push, tempfile::TempDir)> {
 }
 
 async fn send_push(admin: &Client, push: &Push, row: &MemberRow) -> Attempt {
-    let to = Destination { node: row.node, address: row.address };
+    let to = Destination::from(row);
     match timeout(ATTEMPT_TIMEOUT, Box::pin(push.send(admin.pool().transport(), to, |_| ()))).await {
         Ok(Ok(_)) => Attempt::Done,
         Ok(Err(PushError::Refused(fault))) if !fault.retryable => Attempt::Rejected(fault.message),

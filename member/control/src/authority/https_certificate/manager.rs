@@ -358,5 +358,5 @@ fn holders(rows: &[MemberRow], this: NodeId) -> Vec<Destination> {
         let has_key = row.member.as_ref().is_some_and(|state| state.authority);
         has_key && row.node != this && row.state.parse().is_ok_and(lineside_wire::Standing::is_present)
     });
-    hosts.map(|row| Destination { node: row.node, address: row.address }).collect()
+    hosts.map(Destination::from).collect()
 }

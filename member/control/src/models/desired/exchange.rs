@@ -45,7 +45,7 @@ impl Exchange {
         self.failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
         others(roster, own).filter(|row| !self.failed.contains_key(&row.node)).find_map(|row| {
             let digest = row.member.as_ref()?.shared.as_ref()?.desired?;
-            (!self.merged.contains(&digest)).then(|| (destination(row), digest))
+            (!self.merged.contains(&digest)).then(|| (Destination::from(row), digest))
         })
     }
 }
@@ -99,10 +99,6 @@ fn others(roster: &Roster, own: NodeId) -> impl Iterator<Item = &MemberRow> {
     roster.rows().iter().filter(move |row| row.node != own && row.state.parse() == Ok(Standing::Alive))
 }
 
-const fn destination(row: &MemberRow) -> Destination {
-    Destination { node: row.node, address: row.address }
-}
-
 /// Fetches a member's whole state.
 pub(super) async fn pages(mesh: &Mesh, to: Destination) -> Result<Vec<DesiredResult>, CallFailure> {
     let (mut pages, mut models, mut after) = (Vec::new(), 0, None);
@@ -124,7 +120,7 @@ async fn page(mesh: &Mesh, to: Destination, params: DesiredParams) -> Result<Des
 }
 
 async fn page_of(mesh: &Mesh, row: &MemberRow, name: &ModelName) -> Result<DesiredResult, CallFailure> {
-    page(mesh, destination(row), DesiredParams { model: Some(name.clone()), after: None }).await
+    page(mesh, Destination::from(row), DesiredParams { model: Some(name.clone()), after: None }).await
 }
 
 /// Waits until these withdrawn versions respond on no member.
