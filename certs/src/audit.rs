@@ -13,8 +13,7 @@ use std::{
     time::SystemTime,
 };
 
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId, Role};
+use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId, Role, time::unix_seconds};
 use parking_lot::Mutex;
 use serde::Serialize;
 use x509_parser::time::ASN1Time;

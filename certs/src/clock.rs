@@ -16,8 +16,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lineside_wire::time::unix_seconds;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_seconds, wall_clock};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;

@@ -2,8 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{ClusterId, NodeId, Role};
+use lineside_wire::{ClusterId, NodeId, Role, time::unix_seconds};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Serialize;
 

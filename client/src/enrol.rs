@@ -10,7 +10,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use lineside_certs::{CertificateRequest, Issued, Token};
 use lineside_mesh::JOIN_TIME_MAX;
-use lineside_wire::{Enrolled, Role, wall_clock};
+use lineside_wire::{Enrolled, Role, time::unix_seconds, wall_clock};
 use tokio::{
     net::lookup_host,
     time::{Instant, sleep_until, timeout, timeout_at},
@@ -19,7 +19,6 @@ use tracing::{debug, info, warn};
 
 use failure::NextStep;
 pub use failure::{EnrolFailure, TokenFate, Tried, TryError};
-use lineside_wire::time::unix_seconds;
 
 /// Timeout for one round over all addresses. Short, because a user is waiting.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,8 +6,7 @@ use std::{
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use lineside_wire::method;
-use lineside_wire::time::since_epoch;
+use lineside_wire::{method, time::since_epoch};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -1,6 +1,6 @@
 //! The transport that discovery runs on.
 
-use std::{net::SocketAddr, pin::Pin};
+use std::{io, net::SocketAddr, pin::Pin};
 
 use bytes::Bytes;
 use lineside_wire::{MemberState, NodeId};
@@ -39,5 +39,5 @@ pub trait Carrier: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Option<MemberState>, GreetError>>;
 
     /// Fetches a member's current state.
-    fn fetch(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'static, Result<MemberState, String>>;
+    fn fetch(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<MemberState>>;
 }

@@ -5,8 +5,7 @@
 //! Peers relay summaries. One received directly from its owner overrides any relayed one, and an owner skips past a
 //! higher sequence number that is attributed to it. A forged summary therefore lasts only until the owner's next one.
 
-use std::hash::Hasher as _;
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{cell::RefCell, collections::BTreeMap, hash::Hasher as _, rc::Rc};
 
 use bytes::{Buf, BufMut};
 use fnv::FnvHasher;

@@ -1,6 +1,6 @@
 //! Whole members with their threads and their files, joined in memory.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use lineside_discovery::{
@@ -255,7 +255,7 @@ impl Carrier for BrokenCarrier {
         Box::pin(async { panic!("the carrier breaks in a task") })
     }
 
-    fn fetch(&self, _: NodeId, _: SocketAddr) -> BoxFuture<'static, Result<MemberState, String>> {
+    fn fetch(&self, _: NodeId, _: SocketAddr) -> BoxFuture<'static, io::Result<MemberState>> {
         Box::pin(std::future::pending())
     }
 }

@@ -1,6 +1,7 @@
 //! A gossip thread that is stuck is seen, and one that is well is left alone.
 
 use std::{
+    io,
     net::SocketAddr,
     sync::{
         Arc, Condvar, Mutex,
@@ -51,7 +52,7 @@ impl Carrier for Trap {
         Box::pin(async { Err(GreetError::Failed("nobody".to_owned())) })
     }
 
-    fn fetch(&self, _: NodeId, _: SocketAddr) -> BoxFuture<'static, Result<MemberState, String>> {
+    fn fetch(&self, _: NodeId, _: SocketAddr) -> BoxFuture<'static, io::Result<MemberState>> {
         Box::pin(std::future::pending())
     }
 }

@@ -42,8 +42,7 @@ use lineside_gateway_jobs::run::JobRun;
 use lineside_gateway_rpc::{
     commissioning, dependents, manage, methods, records, services::Shard, socket, stations,
 };
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{FaultCode, wall_clock};
+use lineside_wire::{FaultCode, time::unix_seconds, wall_clock};
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 use tokio::time::Instant;
 use tracing::Instrument;

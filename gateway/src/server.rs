@@ -84,7 +84,7 @@ pub struct GatewayServer {
 }
 
 /// Creates the cluster handle for the shard with the given index.
-type MakeCluster = Box<dyn Fn(usize) -> Result<Arc<dyn Cluster>, String> + Send + Sync>;
+type MakeCluster = Box<dyn Fn(usize) -> io::Result<Arc<dyn Cluster>> + Send + Sync>;
 
 impl GatewayServer {
     /// Binds the sockets. `cluster` creates the cluster handle for the shard with the given index.
@@ -94,7 +94,7 @@ impl GatewayServer {
     pub fn bind<C, F>(config: GatewayConfig, cluster: F) -> Result<Self, GatewayError>
     where
         C: Cluster,
-        F: Fn(usize) -> Result<Arc<C>, String> + Send + Sync + 'static,
+        F: Fn(usize) -> io::Result<Arc<C>> + Send + Sync + 'static,
     {
         Self::bind_shared(Services::new(Shared::new(config)), cluster)
     }
@@ -107,7 +107,7 @@ impl GatewayServer {
     pub fn bind_shared<C, F>(services: Arc<Services>, cluster: F) -> Result<Self, GatewayError>
     where
         C: Cluster,
-        F: Fn(usize) -> Result<Arc<C>, String> + Send + Sync + 'static,
+        F: Fn(usize) -> io::Result<Arc<C>> + Send + Sync + 'static,
     {
         let config = services.shared.config();
         let shards = config.shards.map_or(1, NonZeroU32::get);
@@ -209,7 +209,7 @@ fn run_jobs(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| failed(error.to_string()))?;
     runtime.block_on(async {
-        let cluster = cluster(shard).map_err(failed)?;
+        let cluster = cluster(shard).map_err(|error| failed(error.to_string()))?;
         let shard = Shard::new(cluster, services, leaving);
         let gateway = Arc::clone(&shard.gateway);
         let router = move |job| router::run_job(Arc::clone(&shard), job).boxed();
@@ -231,7 +231,7 @@ fn run_shard(
     let runtime = runtime.map_err(|error| failed(error.to_string()))?;
     runtime.block_on(async {
         let listeners = sockets.register().map_err(|error| failed(error.to_string()))?;
-        let cluster = cluster(shard).map_err(failed)?;
+        let cluster = cluster(shard).map_err(|error| failed(error.to_string()))?;
         let is_first = shard == 0;
         let shard = Shard::new(cluster, services, leaving);
         tokio::select! {

@@ -14,8 +14,7 @@ use std::{
 };
 
 use lineside_disk::{FileWorker, StateFile};
-use lineside_wire::time::since_epoch;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::since_epoch, wall_clock};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};

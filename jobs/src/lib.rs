@@ -50,7 +50,8 @@ pub use replication::{
 pub use retry::{ATTEMPTS_MAX, Outcome};
 pub use runner::{Runner, Work};
 pub use server::{
-    SERVER_VARIABLE, ServerConfig, ServerPorts, ServerProgramError, find_server_program, run_server,
+    SERVER_VARIABLE, ServerConfig, ServerError, ServerPorts, ServerProgramError, find_server_program,
+    run_server,
 };
 pub use sqlite::{Limits, SqliteStore, changes_since};
 pub use store::{

@@ -31,6 +31,20 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_se
 /// The backoff is reset once a server has run this long.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(120);
 
+/// Why this machine's replication server does not serve.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ServerError {
+    /// Its program is missing, or has an unsupported version.
+    #[error("{0}")]
+    Program(String),
+    /// It does not listen yet.
+    #[error("it is starting")]
+    Starting,
+    /// It has ended, or cannot start.
+    #[error("{0}")]
+    Down(String),
+}
+
 /// The configuration of one replication server.
 #[derive(Clone)]
 pub struct ServerConfig {
@@ -65,7 +79,7 @@ pub struct ServerPorts {
 /// spawned it exits, so that it never outlives its member.
 pub fn run_server(
     config: ServerConfig,
-    state: watch::Sender<Result<ServerPorts, String>>,
+    state: watch::Sender<Result<ServerPorts, ServerError>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut backoff = BACKOFF.0;
@@ -83,7 +97,7 @@ pub fn run_server(
                 Err(reason) => reason,
             };
             tracing::warn!(%reason, "the job replication server is not running");
-            drop(state.send_replace(Err(reason.to_string())));
+            drop(state.send_replace(Err(ServerError::Down(reason.to_string()))));
             if BACKOFF_RESET_AFTER <= started.elapsed() {
                 backoff = BACKOFF.0;
             }
@@ -97,7 +111,10 @@ pub fn run_server(
 }
 
 /// Publishes the server's ports once they are known, and waits for it to exit.
-async fn serve(server: &mut ServerProcess, state: &watch::Sender<Result<ServerPorts, String>>) -> EndReason {
+async fn serve(
+    server: &mut ServerProcess,
+    state: &watch::Sender<Result<ServerPorts, ServerError>>,
+) -> EndReason {
     match server.ports().await {
         Ok(ports) => {
             tracing::info!(clients = ports.clients, "job replication server started");

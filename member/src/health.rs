@@ -39,7 +39,9 @@ use lineside_member_control::{
 };
 use lineside_member_serving::quality;
 use lineside_mesh::{AddressBook, PathKind};
-use lineside_wire::{Diagnostic, MemberRow, ModelName, NodeId, Severity, Standing, problem};
+use lineside_wire::{
+    Diagnostic, MemberRow, ModelName, NodeId, Severity, Standing, problem, time::unix_seconds,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -49,7 +51,6 @@ use crate::{
     config::{Config, Settings},
     lifecycle::bootstrap::unused_data_dir_flag,
 };
-use lineside_wire::time::unix_seconds;
 use links::SlowLinks;
 use network::{Indirect, Unreachable};
 use rejections::Rejections;

@@ -8,7 +8,7 @@ use lineside_wire::{
     RunReport, shared_part,
 };
 
-use crate::frames::Frame;
+use crate::{error::ProtocolError, frames::Frame};
 
 /// A peer to call, and its last known address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -71,8 +71,9 @@ pub(crate) enum Response {
 ///
 /// # Errors
 /// Describes the protocol violation.
-pub(crate) fn read_response(frame: &Frame) -> Result<Option<(RequestId, Response)>, String> {
-    let message = Message::decode(frame.kind, &frame.document).map_err(|error| error.to_string())?;
+pub(crate) fn read_response(frame: &Frame) -> Result<Option<(RequestId, Response)>, ProtocolError> {
+    let message = Message::decode(frame.kind, &frame.document)
+        .map_err(|error| ProtocolError::Malformed(error.to_string()))?;
     Ok(match message {
         Message::Response { id, result, report } => {
             let result = shared_part(&frame.document, result);
@@ -81,7 +82,7 @@ pub(crate) fn read_response(frame: &Frame) -> Result<Option<(RequestId, Response
         Message::Error { id: Some(id), fault, report } => Some((id, Response::Fault(fault, report))),
         // Without an id the fault cannot be routed to one call, so the whole stream fails.
         Message::Error { id: None, fault, .. } => {
-            return Err(format!("the peer could not read a request: {fault}"));
+            return Err(ProtocolError::Malformed(format!("the peer could not read a request: {fault}")));
         }
         Message::Item { .. } | Message::Request { .. } | Message::Notification { .. } | Message::Batch(_) => {
             None

@@ -126,6 +126,17 @@ pub(crate) fn refusal_message(address: SocketAddr, by: Refuser, refusal: Refusal
     }
 }
 
+/// Why a stream has carried no valid response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    /// The stream or its connection has ended.
+    #[error("{0}")]
+    Closed(String),
+    /// The peer has sent what the protocol does not allow.
+    #[error("{0}")]
+    Malformed(String),
+}
+
 /// Why a call failed, and whether the peer may have run it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallFailure {

@@ -11,6 +11,7 @@ use lineside_wire::{Fault, Message, NodeId, RequestId, RunReport, shared_part};
 
 use crate::{
     CallFailure,
+    error::ProtocolError,
     frames::{Frame, FrameError, FrameReader},
 };
 
@@ -32,13 +33,13 @@ pub struct Item {
 pub async fn joined_payloads(
     items: impl Stream<Item = Result<Item, CallFailure>>,
     bytes_max: usize,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, ProtocolError> {
     let mut items = pin!(items);
     let mut joined = BytesMut::new();
     while let Some(item) = items.next().await {
-        joined.extend_from_slice(&item.map_err(|error| error.to_string())?.payload);
+        joined.extend_from_slice(&item.map_err(|error| ProtocolError::Closed(error.to_string()))?.payload);
         if bytes_max < joined.len() {
-            return Err(format!("the result has more than {bytes_max} bytes"));
+            return Err(ProtocolError::Closed(format!("the result has more than {bytes_max} bytes")));
         }
     }
     Ok(joined.freeze())
@@ -56,11 +57,12 @@ enum Event {
 ///
 /// # Errors
 /// Describes the protocol violation: a wrong request id, sequence number or frame kind.
-fn read_event(frame: &Frame, call: RequestId, expected: u64) -> Result<Event, String> {
-    let message = Message::decode(frame.kind, &frame.document).map_err(|error| error.to_string())?;
+fn read_event(frame: &Frame, call: RequestId, expected: u64) -> Result<Event, ProtocolError> {
+    let message = Message::decode(frame.kind, &frame.document)
+        .map_err(|error| ProtocolError::Malformed(error.to_string()))?;
     let (id, event) = match message {
         Message::Item { id, number, .. } if id == call && number != expected => {
-            return Err(format!("item {number} came instead of item {expected}"));
+            return Err(ProtocolError::Malformed(format!("item {number} came instead of item {expected}")));
         }
         Message::Item { id, number, item } => {
             let item = shared_part(&frame.document, item);
@@ -69,16 +71,21 @@ fn read_event(frame: &Frame, call: RequestId, expected: u64) -> Result<Event, St
         Message::Response { id, .. } => (id, Event::End),
         Message::Error { id: Some(id), fault, report } => (id, Event::Fault(fault, report)),
         Message::Error { id: None, fault, .. } => {
-            return Err(format!("the peer could not read the request: {fault}"));
+            return Err(ProtocolError::Malformed(format!("the peer could not read the request: {fault}")));
         }
         Message::Request { .. } | Message::Notification { .. } | Message::Batch(_) => {
-            return Err("expected an item, got a frame that belongs to no call".to_owned());
+            return Err(ProtocolError::Malformed(
+                "expected an item, got a frame that belongs to no call".to_owned(),
+            ));
         }
     };
     if id == call {
         Ok(event)
     } else {
-        Err(format!("a response to the call {} came on the stream of the call {}", id.0, call.0))
+        Err(ProtocolError::Malformed(format!(
+            "a response to the call {} came on the stream of the call {}",
+            id.0, call.0
+        )))
     }
 }
 
@@ -113,7 +120,7 @@ impl ItemReader {
                 return Err(lost(error.to_string()));
             }
         };
-        match read_event(&frame, self.call, self.expected).map_err(invalid)? {
+        match read_event(&frame, self.call, self.expected).map_err(|error| invalid(error.to_string()))? {
             Event::Item(item) => {
                 self.expected += 1;
                 Ok(Some(item))
@@ -153,7 +160,7 @@ mod tests {
     fn a_gap_or_a_repetition_in_the_numbers_breaks_the_protocol() {
         for number in [0, 2, 4, u64::MAX] {
             let error = read_event(&item(CALL, number), CALL, 3).unwrap_err();
-            assert!(error.contains("instead of item 3"), "{error}");
+            assert!(error.to_string().contains("instead of item 3"), "{error}");
         }
     }
 

@@ -95,7 +95,7 @@ pub use address_book::{AddressBook, FailedDial, PeerAddresses};
 pub use call::{Destination, Outbound, Reply};
 pub use config::{ALPN, JOIN_ALPN, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
 pub use enrol::{Enrolment, Fingerprint, JOIN_TIME_MAX, JoinError, RenewExpiredError, join, renew_expired};
-pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
+pub use error::{BindError, CallFailure, CloseCode, DialError, ProtocolError, Refuser};
 pub use items::{Item, joined_payloads};
 pub use link::{Demand, Forecast, Link, LinkReport, LinkStatistics, Links, sender::Transfer};
 pub use mesh::{ConnectionInfo, Mesh, Met, Path};

@@ -468,7 +468,7 @@ impl Peer {
             return Err(CallFailure::Fault { node, fault, report: None });
         }
         let sent = self.shared.notify(frame).await;
-        sent.map_err(|reason| self.call_failure(TransportError { sent: false, reason }))
+        sent.map_err(|reason| self.call_failure(TransportError { sent: false, reason: reason.to_string() }))
     }
 
     /// Makes a call on a new stream. Dropping both halves of the stream cancels the call.
@@ -564,7 +564,7 @@ async fn await_response(id: RequestId, frames: &mut FrameReader) -> Result<Respo
     loop {
         let frame = frames.next().await.map_err(|e| error(e.to_string()))?;
         let frame = frame.ok_or_else(|| error("the peer finished the stream".to_owned()))?;
-        match read_response(&frame).map_err(error)? {
+        match read_response(&frame).map_err(|why| error(why.to_string()))? {
             Some((response_id, response)) if response_id == id => return Ok(response),
             Some(_) | None => {}
         }

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use crate::{
     call::{Response, read_response},
     config::REQUESTS_QUEUED_MAX,
+    error::ProtocolError,
     frames::{FrameReader, gather},
 };
 
@@ -96,8 +97,8 @@ impl SharedStream {
     }
 
     /// Queues a notification, or returns why the stream has failed.
-    pub(crate) async fn notify(&self, frame: EncodedFrame) -> Result<(), String> {
-        let permit = self.permits.acquire().await.map_err(|_| self.reason())?;
+    pub(crate) async fn notify(&self, frame: EncodedFrame) -> Result<(), ProtocolError> {
+        let permit = self.permits.acquire().await.map_err(|_| ProtocolError::Closed(self.reason()))?;
         self.send(&mut self.state(), permit, frame);
         Ok(())
     }
@@ -138,7 +139,7 @@ impl SharedStream {
                     }
                 }
                 Ok(None) => {}
-                Err(reason) => break reason,
+                Err(reason) => break reason.to_string(),
             }
         };
         self.fail(&failure);

@@ -375,7 +375,7 @@ impl Shared {
                 return;
             }
             next = guarded(|| self.poll(Instant::now())).unwrap_or_else(|panic| {
-                error!(panic, "the sweep of abandoned calls panicked");
+                error!(%panic, "the sweep of abandoned calls panicked");
                 Next::Never
             });
             thread::sleep(POLL_INTERVAL_MIN);

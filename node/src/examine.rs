@@ -15,8 +15,8 @@ use std::{
 
 use lineside_node_repository as repository;
 use lineside_node_repository::{
-    Files, ModelFormat, RejectedEntry, Scan, Signature, VersionId, gguf::GgufFacts, normalisation, policy,
-    scan, settings::Settings,
+    Files, LoadError, ModelFormat, RejectedEntry, Scan, Signature, VersionId, gguf::GgufFacts, normalisation,
+    policy, scan, settings::Settings,
 };
 use lineside_node_runtime::{
     backend::{Backend, OnnxRuntime},
@@ -255,7 +255,7 @@ struct Examiner<'a> {
 fn model(
     root: &Path,
     examiner: Examiner<'_>,
-    versions: &BTreeMap<ModelVersion, Result<Files, String>>,
+    versions: &BTreeMap<ModelVersion, Result<Files, LoadError>>,
 ) -> ExaminedModel {
     let name = examiner.name.clone();
     // All versions share the settings, except that each version of a pipeline is its own file.
@@ -266,8 +266,8 @@ fn model(
     let (mut source, settings) = match read {
         Ok(read) => read,
         Err(reason) => {
-            let bad = |(number, files): (&ModelVersion, &Result<Files, String>)| {
-                unavailable(*number, files.as_ref().err().unwrap_or(&reason).clone())
+            let bad = |(number, files): (&ModelVersion, &Result<Files, LoadError>)| {
+                unavailable(*number, files.as_ref().err().unwrap_or(&reason).to_string())
             };
             return ExaminedModel {
                 name,
@@ -298,7 +298,7 @@ fn model(
 fn examine_versions(
     examiner: Examiner<'_>,
     settings: &Settings,
-    versions: &BTreeMap<ModelVersion, Result<Files, String>>,
+    versions: &BTreeMap<ModelVersion, Result<Files, LoadError>>,
 ) -> Vec<ExaminedVersion> {
     let mut present: BTreeSet<_> = versions.keys().copied().collect();
     let mut examined = Vec::new();
@@ -306,7 +306,7 @@ fn examine_versions(
         let is_chosen = policy::chosen(&present, &settings.versions).contains(number);
         let mut version = match files {
             Ok(files) => examine_version(examiner, settings, *number, files, is_chosen),
-            Err(reason) => unavailable(*number, reason.clone()),
+            Err(reason) => unavailable(*number, reason.to_string()),
         };
         match version.outlook {
             Outlook::NotChosen => {
@@ -352,11 +352,11 @@ fn examine_version(
         Err(rejected) => return unavailable(number, rejected.to_string()),
     };
     if let Err(reason) = files.check_weights(&scanned.external) {
-        return unavailable(number, reason);
+        return unavailable(number, reason.to_string());
     }
     let (declared, warnings) = match is_chosen.then(|| check_graphless(repository, files)).transpose() {
         Ok(declared) => declared.unwrap_or_default(),
-        Err(reason) => return unavailable(number, reason),
+        Err(reason) => return unavailable(number, reason.to_string()),
     };
     let tasks = (is_chosen && opener.is_none())
         .then(|| declared_tasks(files, &scanned, &analysis))
@@ -385,7 +385,7 @@ fn examine_version(
     if let Err(error) = normalisation::check(&version.tasks) {
         let reason = read_settings(&files.repository, &files.settings).map(|(source, _)| source.tell(&error));
         (version.outlook, version.reason) =
-            (Outlook::Unavailable, Some(reason.unwrap_or_else(|reason| reason)));
+            (Outlook::Unavailable, Some(reason.unwrap_or_else(|reason| reason.to_string())));
     }
     let Some(opener) = opener.filter(|_| is_chosen) else { return version };
     let opened = OpenedSteps::new(repository, opener).and_then(|steps| {
@@ -400,14 +400,14 @@ fn examine_version(
             version.task_rejection.clone_from(&info.task_rejection);
             version.engine = Some(info);
         }
-        Err(reason) => (version.outlook, version.reason) = (Outlook::Unavailable, Some(reason)),
+        Err(reason) => (version.outlook, version.reason) = (Outlook::Unavailable, Some(reason.to_string())),
     }
     version
 }
 
 /// Checks a pipeline or a WebAssembly module as far as that needs no ONNX Runtime. Returns a module's signature, and a
 /// pipeline's warnings.
-fn check_graphless(repository: &Scan, files: &Files) -> Result<(Signature, Vec<String>), String> {
+fn check_graphless(repository: &Scan, files: &Files) -> Result<(Signature, Vec<String>), LoadError> {
     let source = || read_settings(&files.repository, &files.settings).map(|(source, _)| source);
     match files.format() {
         ModelFormat::Onnx => Ok(Default::default()),

@@ -288,7 +288,7 @@ impl Isolation {
         // The first process creates the file that all of them map. The others then load concurrently.
         let mut first = start(&narrow)?;
         let OpenedModel { provider, precision, warnings, .. } =
-            first.opened().map_err(OpenError::Isolated)?;
+            first.opened().map_err(|error| OpenError::Isolated(error.to_string()))?;
         let mut sessions: Vec<Box<dyn Session>> = vec![Box::new(first)];
         let count = if options.one_on_device && is_device(&provider) { 1 } else { options.sessions };
         let wide = options
@@ -297,7 +297,7 @@ impl Isolation {
             .map(|threads| launch(OpenRequest { threads, ..request }));
         let others: Vec<_> = (1..count).map(|_| &narrow).chain(&wide).map(start).collect::<Result<_, _>>()?;
         for mut session in others {
-            session.opened().map_err(OpenError::Isolated)?;
+            session.opened().map_err(|error| OpenError::Isolated(error.to_string()))?;
             sessions.push(Box::new(session));
         }
         Ok(OpenedSessions { sessions, provider, precision, warnings })

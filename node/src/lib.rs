@@ -140,9 +140,9 @@ pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::settings::Precision;
 pub use lineside_node_repository::{
-    ClusterModels, LocalVersion, PipelineNeeds, RejectedEntry, Replica, RepositoryVersion, VersionFiles,
-    VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck,
-    open_files::OpenFiles, place_of, received_path, received_steps,
+    ClusterModels, LoadError, LocalVersion, PipelineNeeds, RejectedEntry, Replica, RepositoryVersion,
+    VersionFiles, VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts,
+    load_check::LoadCheck, open_files::OpenFiles, place_of, received_path, received_steps,
 };
 pub use lineside_node_runtime::{
     backend::ExecutionOverride,
@@ -151,7 +151,7 @@ pub use lineside_node_runtime::{
     snapshot::{remove_own_snapshots, remove_stale_snapshots},
     threads::yield_to_the_network,
 };
-pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_settings};
+pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, TaskError, measure_image, sample_settings};
 pub use loader::Capabilities;
 pub use migrate::LegacyModels;
 pub use node::{Node, NodeConfig, NodeError};
@@ -166,7 +166,7 @@ pub use statistics::ModelUsage;
 ///
 /// # Errors
 /// Returns the reason if `path` holds no model.
-pub fn local_version(path: &Path) -> Result<LocalVersion, String> {
+pub fn local_version(path: &Path) -> Result<LocalVersion, LoadError> {
     LocalVersion::find(path, schema())
 }
 
@@ -178,7 +178,7 @@ pub fn check_version(
     repository: &Path,
     name: lineside_wire::ModelName,
     version: lineside_wire::ModelVersion,
-) -> Result<Option<PipelineNeeds>, String> {
+) -> Result<Option<PipelineNeeds>, LoadError> {
     RepositoryVersion::check(repository, &VersionId { name, version }, schema())
 }
 

@@ -26,7 +26,7 @@ use crossbeam_channel::{Receiver, Sender, after, at, bounded, never, select, tic
 use lineside_mesh::Responder;
 use lineside_node_repository as repository;
 use lineside_node_repository::{
-    ClusterModels, Files, Scan, Stamps, VERSIONS_MAX, VersionId, gguf, load_check::LoadCheck,
+    ClusterModels, Files, LoadError, Scan, Stamps, VERSIONS_MAX, VersionId, gguf, load_check::LoadCheck,
 };
 use lineside_node_runtime::backend::guarded;
 use lineside_node_runtime::run_budget::RunBudget;
@@ -81,7 +81,7 @@ pub(crate) enum Command {
         repository: PathBuf,
         id: VersionId,
         is_rollback: bool,
-        reply: oneshot::Sender<Result<Capabilities, String>>,
+        reply: oneshot::Sender<Result<Capabilities, LoadError>>,
     },
 }
 
@@ -172,7 +172,7 @@ impl Loader {
         let mut changes =
             Changes::of(&self.context.opener.repository, &self.context.control, writers, Instant::now());
         if let Err(panic) = guarded(|| self.load_all()) {
-            error!(panic, "the first scan of the models ended early");
+            error!(%panic, "the first scan of the models ended early");
         }
         self.context.loaded_models.set_scanned();
         let commands = self.context.commands.clone();
@@ -216,7 +216,7 @@ impl Loader {
                 recv(lost) -> _ => Ok(()),
             };
             if let Err(panic) = done.and(guarded(|| self.follow_steps())) {
-                error!(panic, "the loader panicked");
+                error!(%panic, "the loader panicked");
             }
         }
     }
@@ -224,7 +224,7 @@ impl Loader {
     fn load_all(&mut self) {
         let mut scan = match self.scan() {
             Ok(scan) => scan,
-            Err(reason) => return error!(reason, "no models"),
+            Err(reason) => return error!(%reason, "no models"),
         };
         self.restore_rollouts(&mut scan);
         self.context.loaded_models.set_applied(Arc::clone(&self.cluster));
@@ -296,11 +296,11 @@ impl Loader {
     }
 
     /// Scans the repository: all names, and the files of the versions that serve, should serve or failed to load.
-    fn scan(&mut self) -> Result<Scan, String> {
+    fn scan(&mut self) -> Result<Scan, LoadError> {
         let repository = &self.context.opener.repository;
         let known_names = self.known.keys().cloned().collect();
         let mut scan = repository::read(repository, &known_names, lineside_node_tasks::schema())
-            .map_err(|error| format!("{} cannot be read: {error}", repository.display()))?;
+            .map_err(|error| LoadError::Files(format!("{} cannot be read: {error}", repository.display())))?;
         self.context.loaded_models.set_repository_versions(scan.repository_versions());
         self.cluster = self.context.cluster.load_full();
         scan.add_cluster(&self.cluster);
@@ -326,7 +326,7 @@ impl Loader {
     fn rescan(&mut self, changes: &mut Changes) {
         let mut scan = match self.scan() {
             Ok(scan) => scan,
-            Err(reason) => return self.report_unavailable(reason, changes),
+            Err(reason) => return self.report_unavailable(reason.to_string(), changes),
         };
         if scan.is_empty && self.last_scan.place.device != scan.place.device {
             return self
@@ -409,7 +409,7 @@ impl Loader {
                     // The files of a fallback version have not been scanned yet.
                     scan.look_at(name, [version]);
                     if let Err(reason) = self.load(scan, &id, &retire) {
-                        failures.push((version, reason));
+                        failures.push((version, reason.to_string()));
                     }
                 }
             }
@@ -476,14 +476,14 @@ impl Loader {
     }
 
     /// Loads one version. Once ready, it replaces its previous load and the versions in `retire`.
-    fn load(&mut self, scan: &mut Scan, id: &VersionId, retire: &[ModelVersion]) -> Result<(), String> {
+    fn load(&mut self, scan: &mut Scan, id: &VersionId, retire: &[ModelVersion]) -> Result<(), LoadError> {
         let loaded_models = Arc::clone(&self.context.loaded_models);
         let stamps = scan.stamps(id).cloned().unwrap_or_default();
         let is_at_limit = self.loaded() >= VERSIONS_MAX;
         let known = self.known_of(&id.name, id.version);
         let replaces = known.loaded.is_some() || !retire.is_empty();
         if is_at_limit && !replaces {
-            return Err(self.mark_over_limit(scan, id));
+            return Err(LoadError::Files(self.mark_over_limit(scan, id)));
         }
         known.requested = false;
         let serves = loaded_models.find(&id.name, Some(id.version)).is_ok();
@@ -508,12 +508,12 @@ impl Loader {
         // A writer may have begun since the scan. Its close causes a rescan, which loads the complete files.
         let is_changed = !(scan.is_replica(id) || stamps.are_current());
         let open_file = is_changed.then(|| self.open_file(&stamps, &self.open_files())).flatten();
-        let opened = open_file.map_or(opened, |file| Err(open_files::reason(&file)));
+        let opened = open_file.map_or(opened, |file| Err(LoadError::Files(open_files::reason(&file))));
         self.set_unbound(id, if opened.is_ok() || is_refused { &[] } else { &steps });
         let model = match opened {
             Ok(model) => model,
             Err(reason) => {
-                warn!(model = %id.name, version = %id.version, reason, "not loaded");
+                warn!(model = %id.name, version = %id.version, %reason, "not loaded");
                 // Lack of memory is transient, whereas files that fail to load must change before a retry.
                 let is_transient = is_full && !replaces && self.context.pending_loads.is_some();
                 if is_refused {
@@ -522,7 +522,12 @@ impl Loader {
                     self.loaded_ms.remove(id);
                     self.refused.insert(id.clone());
                 }
-                self.failed(id, (!is_transient).then_some(stamps), serves && !is_refused, &reason);
+                self.failed(
+                    id,
+                    (!is_transient).then_some(stamps),
+                    serves && !is_refused,
+                    &reason.to_string(),
+                );
                 return Err(reason);
             }
         };

@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::bounded;
 use lineside_node_generation::{RunningGenerations, SchemaValidator};
 use lineside_node_repository::{
-    ClusterModels, RejectedEntry, VersionFiles, VersionId, load_check::LoadCheck,
+    ClusterModels, LoadError, RejectedEntry, VersionFiles, VersionId, load_check::LoadCheck,
 };
 use lineside_node_runtime::{
     backend::{Backend, ExecutionOverride, LibraryError, OnnxRuntime, Overriding},
@@ -417,7 +417,7 @@ impl Node {
         name: ModelName,
         version: ModelVersion,
         is_rollback: bool,
-    ) -> Result<Result<crate::Capabilities, String>, Fault> {
+    ) -> Result<Result<crate::Capabilities, LoadError>, Fault> {
         let busy =
             || Fault::new(FaultCode::Busy, "this node cannot validate a model now").retry_after_ms(1_000);
         let (reply, outcome) = tokio::sync::oneshot::channel();

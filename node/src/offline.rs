@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use lineside_node_repository::LoadError;
 use lineside_node_runtime::backend::{Backend as _, OnnxRuntime, Options, Session};
 use lineside_wire::Tensor;
 
@@ -15,9 +16,9 @@ impl OfflineSession {
     ///
     /// # Errors
     /// The library or the graph does not load.
-    pub fn open(library: &Path, model: &Path) -> Result<Self, String> {
-        let runtime = OnnxRuntime::load(library).map_err(|error| error.to_string())?;
-        let mut opened = runtime.open(model, &Options::default()).map_err(|error| error.to_string())?;
+    pub fn open(library: &Path, model: &Path) -> Result<Self, LoadError> {
+        let runtime = OnnxRuntime::load(library).map_err(LoadError::runtime)?;
+        let mut opened = runtime.open(model, &Options::default()).map_err(LoadError::runtime)?;
         Ok(Self(opened.sessions.pop().expect("one session was asked for")))
     }
 

@@ -27,9 +27,9 @@ use std::{
 
 use lineside_node_generation::SchemaValidator;
 use lineside_node_repository::{
-    Files, ModelFormat, gguf,
+    Files, LoadError, ModelFormat, gguf,
     language_model::folder_of,
-    load_check::{CHANGED, ChangeDetector, CheckedFiles, OpenAttempt},
+    load_check::{ChangeDetector, CheckedFiles, OpenAttempt},
     normalisation, policy,
     scan::{GraphAnalysis, ScannedModel},
     settings::{DeclaredTensors, NokDifference, SettingError, Settings, Source},
@@ -86,7 +86,7 @@ impl ModelOpener {
         name: &str,
         files: &Files,
         steps: &dyn StepSource,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let mut sources = ChangeDetector::default();
         sources.add(&[&files.model]);
         for attempt in 0..OPEN_ATTEMPTS_MAX {
@@ -101,10 +101,10 @@ impl ModelOpener {
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
             let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
             source.warn(files.unread());
-            settings.check(None).map_err(|error| source.tell(&error))?;
+            settings.check(None).map_err(|error| LoadError::Settings(source.tell(&error)))?;
             self.give_way();
             let (scanned, mut analysis) =
-                self.engine.analyze(&files.model, &settings.limits).map_err(|error| error.to_string())?;
+                self.engine.analyze(&files.model, &settings.limits).map_err(LoadError::runtime)?;
             files.check_weights(&scanned.external)?;
             self.legacy_models.apply(files, &mut analysis);
             let version = ScannedVersion {
@@ -122,7 +122,7 @@ impl ModelOpener {
             };
             // Also `false` if an isolated process has detected a change and had the files rechecked.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
-            let has_changed = sources.has_changed() || opened.as_ref().is_err_and(|reason| reason == CHANGED);
+            let has_changed = sources.has_changed() || matches!(opened, Err(LoadError::Changed));
             if is_as_checked == Ok(true) && !has_changed {
                 return opened.and_then(|ready| check_verdicts(ready, &source));
             }
@@ -133,7 +133,7 @@ impl ModelOpener {
             }
             is_as_checked?;
         }
-        Err(CHANGED.to_owned())
+        Err(LoadError::Changed)
     }
 
     /// Opens the sessions from `backend_files`. Tasks read their files at once, and therefore from the repository.
@@ -143,7 +143,7 @@ impl ModelOpener {
         version: ScannedVersion<'_>,
         backend_files: &Files,
         analysis: &GraphAnalysis,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let ScannedVersion { files, source, graph: scanned, .. } = version;
         let settings = version.settings.clone();
         self.give_way();
@@ -159,15 +159,15 @@ impl ModelOpener {
             );
         }
         let options = self.options(name, backend_files, &settings, scanned, validation.as_ref());
-        let mut opened = guarded(|| self.engine.open(&backend_files.model, &options))?
-            .map_err(|error| error.to_string())?;
+        let mut opened =
+            guarded(|| self.engine.open(&backend_files.model, &options))?.map_err(LoadError::runtime)?;
         let mut sessions = std::mem::take(&mut opened.sessions);
 
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
-        settings.check(Some(&signature)).map_err(|error| source.tell(&error))?;
+        settings.check(Some(&signature)).map_err(|error| LoadError::Settings(source.tell(&error)))?;
 
         let sequences = Sequences::new(&settings, &signature, &scanned.sha256);
-        let sequences = sequences.map_err(|error| source.tell(&error))?;
+        let sequences = sequences.map_err(|error| LoadError::Settings(source.tell(&error)))?;
         let visible = sequences.as_ref().map(|sequences| sequences.visible(&signature));
         let visible = visible.as_ref().unwrap_or(&signature);
         self.warm_up(&mut sessions, &settings);
@@ -199,7 +199,7 @@ impl ModelOpener {
         files: &Files,
         settings: &Settings,
         scanned: &ScannedModel,
-    ) -> Result<Option<ValidationResult>, String> {
+    ) -> Result<Option<ValidationResult>, LoadError> {
         let Some(config) = &self.trial else { return Ok(None) };
         let library_name = self.engine.library();
         let subject = ValidationTarget {
@@ -271,11 +271,11 @@ impl ModelOpener {
 }
 
 /// Rejects a verdict on a guessed normalisation, and a limit on the NOK share for a version that gives no verdicts.
-fn check_verdicts(ready: ReadyVersion, source: &Source) -> Result<ReadyVersion, String> {
-    normalisation::check(&ready.info.tasks).map_err(|error| source.tell(&error))?;
+fn check_verdicts(ready: ReadyVersion, source: &Source) -> Result<ReadyVersion, LoadError> {
+    normalisation::check(&ready.info.tasks).map_err(|error| LoadError::Settings(source.tell(&error)))?;
     if ready.settings.rollout_nok_difference.is_some() && VerdictLabels::of(&ready.info).is_empty() {
         let reason = "this model gives no verdict: define one, such as [predict.verdict], or remove this key";
-        return Err(source.tell(&SettingError::new(NokDifference::KEY, reason)));
+        return Err(LoadError::Settings(source.tell(&SettingError::new(NokDifference::KEY, reason))));
     }
     Ok(ready)
 }

@@ -174,7 +174,7 @@ pub(crate) fn decode(binding: &Binding, inputs: &[Tensor]) -> Result<Option<Arc<
     let files =
         lineside_wire::bytes_elements(&tensor.bytes, 1).map_err(|error| invalid(error.to_string()))?;
     let file = files.first().map(|file| tensor.bytes.slice_ref(file)).unwrap_or_default();
-    DecodedImage::decode(file).map(|image| Some(Arc::new(image))).map_err(invalid)
+    DecodedImage::decode(file).map(|image| Some(Arc::new(image))).map_err(|error| invalid(error.to_string()))
 }
 
 /// A request for these outputs, without task or parameters.

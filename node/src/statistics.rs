@@ -14,10 +14,9 @@ use std::{
 
 use lineside_node_repository::VersionId;
 use lineside_node_tasks::Run;
-use lineside_wire::time::since_epoch;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelName, ModelStatistics, ModelVersion,
-    Spent, wall_clock,
+    Spent, time::since_epoch, wall_clock,
 };
 
 /// Maximum number of batch sizes with their own statistics, in order of first use. Callers control the sizes.

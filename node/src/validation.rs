@@ -11,12 +11,14 @@ use lineside_node_generation::{
     GRAMMAR_MARK, Generator, GeneratorConfig, Resources, choose_threads, prepare_grammar,
 };
 use lineside_node_repository::{
-    clipped,
+    LoadError, clipped,
     language_model::folder_of,
     settings::{Settings, Source},
 };
 use lineside_node_runtime::{
-    backend::{Backend as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, STACK_BYTES, guarded, providers::CPU},
+    backend::{
+        Backend as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, Panic, STACK_BYTES, guarded, providers::CPU,
+    },
     measure::{measure, time_run},
     memory::{available_bytes, resident_bytes},
     subprocess::limit_itself,
@@ -60,9 +62,9 @@ pub fn child(input: impl Read, mut output: impl Write) -> io::Result<()> {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let thread = thread::Builder::new().name("a trial".to_owned()).stack_size(TRIAL_STACK_BYTES);
     let outcome = thread.spawn(move || guarded(|| execute(&request)))?.join();
-    let finding = match outcome.unwrap_or_else(|_| Err("its thread ended".to_owned())) {
+    let finding = match outcome.unwrap_or_else(|_| Err(Panic("its thread ended".to_owned()))) {
         Ok(Ok(tried)) => ValidationReport::Good(tried),
-        Ok(Err(reason)) => ValidationReport::Bad(clipped(&reason, MESSAGE_CHARS_MAX)),
+        Ok(Err(reason)) => ValidationReport::Bad(clipped(&reason.to_string(), MESSAGE_CHARS_MAX)),
         Err(panic) => {
             ValidationReport::Bad(format!("its validation run failed: {panic}; please report this"))
         }
@@ -74,14 +76,15 @@ pub fn child(input: impl Read, mut output: impl Write) -> io::Result<()> {
     output.flush()
 }
 
-fn execute(request: &ValidationRequest) -> Result<ValidationResult, String> {
+fn execute(request: &ValidationRequest) -> Result<ValidationResult, LoadError> {
     let (_, settings) = Source::read(&request.repository, &request.settings, schema())?;
-    limit(request, &settings)
-        .map_err(|error| format!("its validation run cannot set its resource limits: {error}"))?;
+    limit(request, &settings).map_err(|error| {
+        LoadError::Validation(format!("its validation run cannot set its resource limits: {error}"))
+    })?;
     if let Some(folder) = folder_of(&request.model) {
         return try_language_model(&folder, request, &settings);
     }
-    let engine = OnnxRuntime::load(&request.library).map_err(|error| error.to_string())?;
+    let engine = OnnxRuntime::load(&request.library).map_err(LoadError::validation)?;
     let before = resident_bytes();
     let options = Options {
         threads: settings.instances.threads(),
@@ -91,12 +94,15 @@ fn execute(request: &ValidationRequest) -> Result<ValidationResult, String> {
         sha256: request.sha256.clone(),
         ..Options::default()
     };
-    let mut opened = engine.open(&request.model, &options).map_err(|error| error.to_string())?;
-    let session = opened.sessions.first_mut().ok_or("the backend returned no session")?;
+    let mut opened = engine.open(&request.model, &options).map_err(LoadError::validation)?;
+    let session = opened
+        .sessions
+        .first_mut()
+        .ok_or_else(|| LoadError::Validation("the backend returned no session".to_owned()))?;
     // A model that exhausts memory on a small input would also do so on a real one.
     let run = match time_run(session.as_mut(), &settings.warmup) {
         Err(error) if speak_of_memory(&error.to_string()) => {
-            return Err(format!("it ran out of memory on a small input: {error}"));
+            return Err(LoadError::Validation(format!("it ran out of memory on a small input: {error}")));
         }
         // A model may reject synthetic inputs, in which case its speed is unknown.
         timed => timed.ok(),
@@ -113,7 +119,7 @@ fn try_language_model(
     folder: &Path,
     request: &ValidationRequest,
     settings: &Settings,
-) -> Result<ValidationResult, String> {
+) -> Result<ValidationResult, LoadError> {
     let before = resident_bytes();
     let begun = Instant::now();
     let config = GeneratorConfig::from_settings(
@@ -123,7 +129,7 @@ fn try_language_model(
         None,
     );
     let config = GeneratorConfig { slots: NonZeroUsize::MIN, context_max: Some(TRIAL_TOKENS), ..config };
-    let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
+    let generator = Generator::open(folder, &config).map_err(LoadError::validation)?;
     let taken = before.zip(resident_bytes()).map(|(before, after)| after.saturating_sub(before));
     let load = Resources { time: begun.elapsed(), memory_bytes: taken.unwrap_or_default() };
     drop(generator);

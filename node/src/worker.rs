@@ -11,7 +11,7 @@ mod work;
 
 use std::sync::Arc;
 
-use lineside_node_repository::VersionId;
+use lineside_node_repository::{LoadError, VersionId};
 use lineside_node_runtime::backend::{OpenError, Session, guarded};
 use lineside_node_tasks::Tasks;
 use lineside_wire::{Fault, FaultCode, NodeId};
@@ -100,14 +100,14 @@ impl Worker {
         // Even after a panic, the sequence must advance and a lost session must be reported.
         let mut parked = Vec::new();
         let served = guarded(|| self.serve(&mut own, is_broken, batch, &mut parked))
-            .unwrap_or_else(|panic| self.renew(&mut own, &panic));
+            .unwrap_or_else(|panic| self.renew(&mut own, &panic.0));
         if let Some(sequence) = sequence.filter(|_| parked.is_empty()) {
             self.resources.scheduler.advance_sequence(&sequence);
         }
         parked.into_iter().for_each(|job| self.resources.await_memory(job, priority));
         let Err(reason) = served else { return true };
         let VersionId { name, version } = &self.resources.id;
-        warn!(model = %name, %version, reason, "a session is lost");
+        warn!(model = %name, %version, %reason, "a session is lost");
         (self.lost)(&format!(
             "a session panicked and could not be opened again: {reason}; load the model again"
         ));
@@ -124,7 +124,7 @@ impl Worker {
         is_broken: bool,
         batch: Vec<WaitingRequest<QueuedRequest>>,
         parked: &mut Vec<QueuedRequest>,
-    ) -> Result<(), String> {
+    ) -> Result<(), LoadError> {
         let taken = Instant::now();
         let work = Work { resources: &self.resources, taken };
         let mut jobs = work.wanted(batch);
@@ -147,7 +147,7 @@ impl Worker {
                 None => work.run_single(own.as_mut(), job).map(|contended| parked.extend(contended)),
             };
             let Err(panic) = ran else { continue };
-            if let Err(reason) = self.renew(own, &panic) {
+            if let Err(reason) = self.renew(own, &panic.0) {
                 self.reject(jobs, taken);
                 return Err(reason);
             }
@@ -164,13 +164,13 @@ impl Worker {
     }
 
     /// Replaces a session that panicked, since its state cannot be trusted.
-    fn renew(&self, own: &mut Box<dyn Session>, panic: &str) -> Result<(), String> {
+    fn renew(&self, own: &mut Box<dyn Session>, panic: &str) -> Result<(), LoadError> {
         let VersionId { name, version } = &self.resources.id;
         error!(model = %name, %version, panic, "the backend panicked");
         let opened = guarded(|| (self.reopen)())?;
-        let old = std::mem::replace(own, opened.map_err(|error| error.to_string())?);
+        let old = std::mem::replace(own, opened.map_err(LoadError::runtime)?);
         self.resources.slot.renew(own.stopper());
-        guarded(|| drop(old))
+        Ok(guarded(|| drop(old))?)
     }
 }
 

@@ -8,11 +8,11 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
-use lineside_wire::image_check::Cause;
-use lineside_wire::time::since_epoch;
 use lineside_wire::{
     PART_BYTES_MAX, RequestClient,
+    image_check::Cause,
     summary::{PredictionJson, Summary, VerdictWords},
+    time::since_epoch,
     wall_clock,
 };
 
@@ -526,7 +526,9 @@ impl Driver {
 
 fn camera_failure(error: &CameraError) -> (ErrorCode, String) {
     let code = match error {
-        CameraError::Starting | CameraError::Down(_) | CameraError::LoginRejected(_) => ErrorCode::CameraDown,
+        CameraError::Starting | CameraError::Down(..) | CameraError::LoginRejected(_) => {
+            ErrorCode::CameraDown
+        }
         CameraError::Damaged(_) | CameraError::Incomplete(_) => ErrorCode::DamagedImage,
         CameraError::Lagging => ErrorCode::OldImage,
         CameraError::Stalled => ErrorCode::NoImage,

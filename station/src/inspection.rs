@@ -6,8 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
-use lineside_wire::image_check::Cause;
-use lineside_wire::{RequestClient, summary::PredictionJson};
+use lineside_wire::{RequestClient, image_check::Cause, summary::PredictionJson};
 
 use crate::{
     Recipe, StationConfig,

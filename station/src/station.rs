@@ -243,7 +243,7 @@ impl StationHandle {
             progress.state = State::Stopped;
         }
         let stopped = || Health {
-            error: Some(CameraError::Down("it was stopped".to_owned())),
+            error: Some(CameraError::down("it was stopped")),
             frames: 0,
             dropped: 0,
             restarts: 0,

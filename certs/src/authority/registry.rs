@@ -16,9 +16,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lineside_wire::time::unix_seconds;
 use lineside_wire::{
     ApiKey, ClusterId, KeyRevision, NodeId, RevokedApiKey, Role, SignedTrust, TrustSignature,
+    time::unix_seconds,
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -63,7 +63,8 @@ impl Hub {
     /// The trusted CAs cannot be read.
     pub fn new(settings: HubSettings) -> Result<Self, HubError> {
         let HubSettings { endpoint, authorization, proxies, retry_pause } = settings;
-        let client = DownloadClient::new(proxies).map_err(HubError::Environment)?;
+        let client =
+            DownloadClient::new(proxies).map_err(|error| HubError::Environment(error.to_string()))?;
         Ok(Self { client, endpoint, authorization, retry_pause })
     }
 
@@ -91,7 +92,7 @@ impl Hub {
             }
             let response = match self.client.get(url.clone(), headers).await {
                 Ok(inner) => Response { host, inner },
-                Err(cause) => return Err(HubError::Network { host, cause }),
+                Err(cause) => return Err(HubError::Network { host, cause: cause.to_string() }),
             };
             match response.status() {
                 status if status.is_success() => return Ok(response),
@@ -142,7 +143,7 @@ impl Response {
     /// The next part of the body; `None` at its end.
     pub(crate) async fn chunk(&mut self) -> Result<Option<impl AsRef<[u8]> + use<>>, HubError> {
         let chunk = self.inner.chunk().await;
-        chunk.map_err(|cause| self.broken(cause))
+        chunk.map_err(|cause| self.broken(cause.to_string()))
     }
 
     pub(crate) fn broken(&self, cause: String) -> HubError {

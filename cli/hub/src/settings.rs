@@ -41,7 +41,8 @@ impl HubSettings {
         Ok(Self {
             endpoint,
             authorization: authorization(&variable).map_err(HubError::Environment)?,
-            proxies: Proxies::from_variables(variable).map_err(HubError::Environment)?,
+            proxies: Proxies::from_variables(variable)
+                .map_err(|error| HubError::Environment(error.to_string()))?,
             retry_pause: RETRY_PAUSE,
         })
     }

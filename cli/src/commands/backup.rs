@@ -12,7 +12,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use lineside_backup::{Attempts, BackupError, Destination, Gap, Status, StatusFile, Summary};
+use lineside_backup::{Attempts, BackupError, Destination, FailedBackup, Gap, Status, StatusFile, Summary};
 use lineside_wire::display::printable;
 use serde_json::{Value, json};
 
@@ -197,7 +197,7 @@ fn record_damage(data_dir: &Path, directory: &Path, backups: &[ListedBackup]) {
     };
     let mut readable = backups.iter().filter_map(|(_, backup)| backup.as_ref().ok());
     let whole = readable.rfind(|(_, gaps)| gaps.is_empty()).map(|(backup, _)| backup.time);
-    let failed = Some((create::unix_time(), format!("{error}: make a new one")));
+    let failed = Some((create::unix_time(), FailedBackup::Aborted(format!("{error}: make a new one"))));
     // Without a time of success, an unmounted directory would be mistaken for a new one.
     let attempts = Attempts { succeeded: whole.or(Some(last_success)), failed, note: None };
     // The command reports the damage itself.

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use anyhow::anyhow;
 use clap::Args;
 use lineside_certs::{Clock, Credentials, IDENTITY_DIRECTORY, Identity, IdentityError, roles};
 use lineside_client::{AskError, Client, ConnectError};
@@ -260,7 +261,7 @@ fn addresses(named: &[String], config: &Config) -> Result<Addresses, Failure> {
     let mut addresses = Addresses { found: Vec::new(), empty_sources: Vec::new() };
     match read_address_file(&file) {
         Ok(member) => addresses.found.push(member.members.to_string()),
-        Err(why) => addresses.empty_sources.push(why),
+        Err(why) => addresses.empty_sources.push(why.to_string()),
     }
     addresses.found.extend(config.member.seeds.iter().map(ToString::to_string));
     if config.member.seeds.is_empty() {
@@ -279,21 +280,21 @@ fn addresses(named: &[String], config: &Config) -> Result<Addresses, Failure> {
 }
 
 /// Reads the address file that a running member writes to its data directory.
-fn read_address_file(file: &Path) -> Result<AddressFile, String> {
+fn read_address_file(file: &Path) -> anyhow::Result<AddressFile> {
     match fs::read(file) {
         Ok(bytes) => match serde_json::from_slice::<AddressFile>(&bytes) {
             Ok(found) => Ok(found),
-            Err(error) => Err(format!("{} cannot be read: {error}", file.display())),
+            Err(error) => Err(anyhow!("{} cannot be read: {error}", file.display())),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(format!("no member runs with this data directory ({} does not exist)", file.display()))
+            Err(anyhow!("no member runs with this data directory ({} does not exist)", file.display()))
         }
-        Err(error) => Err(format!("{} cannot be read: {error}", file.display())),
+        Err(error) => Err(anyhow!("{} cannot be read: {error}", file.display())),
     }
 }
 
 /// Returns the address file of the member that runs on this machine with these settings, or why none runs.
-pub(crate) fn running_here(config: &Config) -> Result<AddressFile, String> {
+pub(crate) fn running_here(config: &Config) -> anyhow::Result<AddressFile> {
     let file = config.data_dir().join(ADDRESS_FILE);
     let found = read_address_file(&file)?;
     // A killed member leaves its file behind.
@@ -301,7 +302,7 @@ pub(crate) fn running_here(config: &Config) -> Result<AddressFile, String> {
     match pid.map(rustix::process::test_kill_process) {
         Some(Ok(()) | Err(rustix::io::Errno::PERM)) => Ok(found),
         Some(Err(_)) | None => {
-            Err(format!("no member runs with this data directory (the one of {} was killed)", file.display()))
+            Err(anyhow!("no member runs with this data directory (the one of {} was killed)", file.display()))
         }
     }
 }
@@ -320,14 +321,14 @@ pub(crate) fn ask_from_here<T>(
 }
 
 /// Parses an address for [`Client::connect`], and adds the default port if it has none.
-fn with_port(text: &str) -> Result<String, String> {
+fn with_port(text: &str) -> anyhow::Result<String> {
     if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
     }
     let (host, port) = text.rsplit_once(':').map_or((text, None), |(host, port)| (host, Some(port)));
     match (host, port.map(str::parse::<NonZeroU16>)) {
         ("", _) | (_, Some(Err(_))) => {
-            Err("write HOST or HOST:PORT with a port from 1 to 65535, for example 10.0.0.7:7443".to_owned())
+            Err(anyhow!("write HOST or HOST:PORT with a port from 1 to 65535, for example 10.0.0.7:7443"))
         }
         (host, None) => Ok(format!("{host}:{DEFAULT_PORT}")),
         (_, Some(Ok(_))) => Ok(text.to_owned()),

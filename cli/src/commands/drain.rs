@@ -5,6 +5,7 @@ mod wait;
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
 use lineside_client::Client;
 use lineside_diagnosis::redundancy::{Loss, LossKind, losses};
@@ -174,8 +175,8 @@ fn served_only_by(rows: &[MemberRow], row: &MemberRow, exits: bool) -> Vec<Strin
 }
 
 /// Parses `--timeout`, in the same format as durations in the settings.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    duration::parse(text).ok_or_else(|| "expected a duration, such as 90s or 5m".to_owned())
+fn parse_duration(text: &str) -> anyhow::Result<Duration> {
+    duration::parse(text).ok_or_else(|| anyhow!("expected a duration, such as 90s or 5m"))
 }
 
 async fn list_members(client: &Client) -> Result<Vec<MemberRow>, Failure> {

@@ -19,6 +19,7 @@ use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs},
 };
+use anyhow::anyhow;
 use file::FileKind;
 use inputs::{InputArg, ShapeArg};
 
@@ -61,10 +62,10 @@ Examples:
   lineside infer vibration-anomaly --input features=@row.json --deadline 500ms -o json
   lineside infer surface-defects --input image=@parts.f32 --shape image=10,1,64,64";
 
-fn deadline(text: &str) -> Result<Duration, String> {
+fn deadline(text: &str) -> anyhow::Result<Duration> {
     duration::parse(text)
         .filter(|time| !time.is_zero())
-        .ok_or_else(|| "expected a duration, such as 500ms or 5s".to_owned())
+        .ok_or_else(|| anyhow!("expected a duration, such as 500ms or 5s"))
 }
 
 impl InferArgs {
@@ -260,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_deadline_has_a_unit_and_is_not_zero() {
-        assert_eq!(deadline("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(deadline("500ms").unwrap(), Duration::from_millis(500));
         assert!(deadline("500").is_err() && deadline("0s").is_err());
     }
 }

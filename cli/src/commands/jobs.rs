@@ -5,6 +5,7 @@ mod engine;
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::{Args, Subcommand, ValueEnum};
 use lineside_client::{AskError, Client};
 use lineside_wire::method;
@@ -169,9 +170,9 @@ struct Broker {
     answered: u64,
 }
 
-fn object(text: &str) -> Result<Map<String, Value>, String> {
+fn object(text: &str) -> anyhow::Result<Map<String, Value>> {
     serde_json::from_str(text)
-        .map_err(|error| format!("{error}: write a JSON object, for example {{\"a\":[1,2]}}"))
+        .map_err(|error| anyhow!("{error}: write a JSON object, for example {{\"a\":[1,2]}}"))
 }
 
 impl JobsArgs {

@@ -1,5 +1,6 @@
 //! `lineside join`: joins a cluster with a token, so that the member's service can start afterwards.
 
+use anyhow::anyhow;
 use clap::Args;
 use lineside_certs::Token;
 use lineside_wire::Role;
@@ -31,11 +32,11 @@ pub(crate) struct JoinArgs {
     format: FormatArgs,
 }
 
-fn role(text: &str) -> Result<Role, String> {
+fn role(text: &str) -> anyhow::Result<Role> {
     match text {
         "node" => Ok(Role::Node),
         "gateway" => Ok(Role::Gateway),
-        _ => Err("expected node or gateway; a client joins with: lineside certs join".to_owned()),
+        _ => Err(anyhow!("expected node or gateway; a client joins with: lineside certs join")),
     }
 }
 

@@ -4,6 +4,7 @@ mod update;
 
 use std::{io::IsTerminal as _, num::NonZeroU32, time::Duration};
 
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, AccessRole, ApiKeyId, ApiKeyOrder,
@@ -430,15 +431,15 @@ fn select<'a>(rows: &'a [ApiKeyRow], wanted: &str) -> Result<&'a ApiKeyRow, Fail
 }
 
 /// Accepts the name of an existing method, or a pattern that matches one.
-fn known_method(text: &str) -> Result<String, String> {
+fn known_method(text: &str) -> anyhow::Result<String> {
     if API_KEY_METHODS.iter().any(|method| allows_method(text, method)) {
         return Ok(text.to_owned());
     }
     let nearest = spelling::closest(text, API_KEY_METHODS.iter().copied(), |method| method.len() / 2);
     let all = API_KEY_METHODS.join(", ");
     match nearest {
-        Some(nearest) => Err(format!("did you mean {nearest}? There are {all}, and patterns with *")),
-        None => Err(format!("there are {all}, and patterns with *")),
+        Some(nearest) => Err(anyhow!("did you mean {nearest}? There are {all}, and patterns with *")),
+        None => Err(anyhow!("there are {all}, and patterns with *")),
     }
 }
 
@@ -452,7 +453,7 @@ fn role(text: &str) -> Result<AccessRole, &'static str> {
     }
 }
 
-fn lifetime(text: &str) -> Result<Lifetime, String> {
+fn lifetime(text: &str) -> anyhow::Result<Lifetime> {
     if text == "never" {
         return Ok(Lifetime(None));
     }
@@ -461,7 +462,7 @@ fn lifetime(text: &str) -> Result<Lifetime, String> {
     let time = duration::parse(text).filter(|time| allowed.contains(time));
     time.map(|time| Lifetime(Some(time))).ok_or_else(|| {
         let most = API_KEY_LIFETIME_MAX.as_secs() / DAY.as_secs();
-        format!("expected a duration from 1s to {most}d, such as 90d, or never")
+        anyhow!("expected a duration from 1s to {most}d, such as 90d, or never")
     })
 }
 
@@ -601,11 +602,11 @@ mod tests {
         assert!(
             known_method("infer").is_ok() && known_method("models.*").is_ok() && known_method("*").is_ok()
         );
-        assert!(known_method("model.list").unwrap_err().contains("did you mean models.list?"));
-        assert!(known_method("xyzzy*").unwrap_err().contains("cluster.members"));
-        assert_eq!(lifetime("90d"), Ok(Lifetime(Some(90 * DAY))));
-        assert_eq!(lifetime("12h"), Ok(Lifetime(Some(DAY / 2))));
-        assert_eq!(lifetime("never"), Ok(Lifetime(None)));
+        assert!(known_method("model.list").unwrap_err().to_string().contains("did you mean models.list?"));
+        assert!(known_method("xyzzy*").unwrap_err().to_string().contains("cluster.members"));
+        assert_eq!(lifetime("90d").unwrap(), Lifetime(Some(90 * DAY)));
+        assert_eq!(lifetime("12h").unwrap(), Lifetime(Some(DAY / 2)));
+        assert_eq!(lifetime("never").unwrap(), Lifetime(None));
         let wrong = ["0d", "4000d", "99999999999999999999d", "-1d", "90", "soon", "d", ""];
         assert!(wrong.iter().all(|text| lifetime(text).is_err()));
         let machine = TestMachine::founded("press");

@@ -13,8 +13,7 @@ use futures_util::StreamExt as _;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_mesh::{LinkReport, LinkStatistics, PathKind};
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{Empty, MemberRow, MembersResult, wall_clock};
+use lineside_wire::{Empty, MemberRow, MembersResult, time::unix_seconds, wall_clock};
 use serde::Serialize;
 
 use super::connect::{ConnectArgs, label, members};

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
-use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_diagnosis::redundancy::{Holdings, Loss, LossKind, MachineLosses, losses};
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{Empty, MemberRow, ModelState, NodeId, display::printable, wall_clock};
+use lineside_wire::{
+    Empty, MemberRow, ModelState, NodeId, display::printable, time::unix_seconds, wall_clock,
+};
 use tokio::time::timeout;
 
 use super::connect::{connect, identity_here, running_here, runtime};

@@ -5,9 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use lineside_client::{Client, Standing};
-use lineside_wire::time::unix_ms;
 use lineside_wire::{
-    Empty, MemberRow, display::printable, duration, gateway_method::REQUESTS_LIST, wall_clock,
+    Empty, MemberRow, display::printable, duration, gateway_method::REQUESTS_LIST, time::unix_ms, wall_clock,
 };
 use serde::{Deserialize, Serialize};
 

@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
 use lineside_member::PairChange;
-use lineside_mesh::Destination;
 use lineside_wire::{
     FaultCode, MemberRow, ModelInfo, ModelName, ModelVersion, NodeId, Role, RolloutOrder, RolloutParams,
     RolloutResult, RolloutState, RolloutStatus, method,
     versions::{RolloutRequest, Stage, explain},
 };
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::{
     connect::{ConnectArgs, call_failed, label, members},

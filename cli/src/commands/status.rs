@@ -11,9 +11,9 @@ use lineside_diagnosis::{
     redundancy::{MachineLosses, losses},
     subject,
 };
-use lineside_wire::time::unix_seconds;
 use lineside_wire::{
-    ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, display::printable, wall_clock,
+    ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, display::printable,
+    time::unix_seconds, wall_clock,
 };
 use serde::Serialize;
 

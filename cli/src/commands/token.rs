@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use lineside_certs::{TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, Token, TokenOrder, TokenRow, TokenState};
 use lineside_wire::{Role, duration};
@@ -294,25 +295,25 @@ fn not_open(row: &TokenRow, flag: &str) -> Failure {
 }
 
 /// Parses a role that a token can grant.
-fn token_role(text: &str) -> Result<Role, String> {
+fn token_role(text: &str) -> anyhow::Result<Role> {
     match text.parse() {
         Ok(role @ (Role::Node | Role::Gateway | Role::Client)) => Ok(role),
         Ok(Role::Admin) => {
-            Err("a token cannot create an admin; on the CA host: lineside certs admin".to_owned())
+            Err(anyhow!("a token cannot create an admin; on the CA host: lineside certs admin"))
         }
-        Err(_) => Err("expected node, gateway or client".to_owned()),
+        Err(_) => Err(anyhow!("expected node, gateway or client")),
     }
 }
 
-fn lifetime(text: &str) -> Result<Duration, String> {
+fn lifetime(text: &str) -> anyhow::Result<Duration> {
     let allowed = Duration::from_secs(1)..=TOKEN_LIFETIME_MAX;
     duration::parse(text)
         .filter(|time| allowed.contains(time))
-        .ok_or_else(|| "expected a duration from 1s to 24h, such as 15m".to_owned())
+        .ok_or_else(|| anyhow!("expected a duration from 1s to 24h, such as 15m"))
 }
 
-fn address(text: &str) -> Result<String, String> {
-    Token::address(text).map_err(|error| error.to_string())
+fn address(text: &str) -> anyhow::Result<String> {
+    Token::address(text).map_err(anyhow::Error::from)
 }
 
 #[cfg(test)]
@@ -392,12 +393,12 @@ mod tests {
 
     #[test]
     fn invalid_roles_lifetimes_and_addresses_are_rejected() {
-        assert_eq!(token_role("gateway"), Ok(Role::Gateway));
-        assert!(token_role("admin").unwrap_err().contains("certs admin"));
+        assert_eq!(token_role("gateway").unwrap(), Role::Gateway);
+        assert!(token_role("admin").unwrap_err().to_string().contains("certs admin"));
         assert!(token_role("root").is_err());
-        assert_eq!(lifetime("2h"), Ok(Duration::from_secs(7200)));
+        assert_eq!(lifetime("2h").unwrap(), Duration::from_secs(7200));
         assert!(["0s", "25h", "15", "soon"].iter().all(|text| lifetime(text).is_err()));
-        assert_eq!(address("10.0.0.7").as_deref(), Ok("10.0.0.7:7443"));
+        assert_eq!(address("10.0.0.7").unwrap(), "10.0.0.7:7443");
         assert!(address("10.0.0.7:0").is_err());
     }
 

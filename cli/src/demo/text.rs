@@ -2,6 +2,7 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
+use anyhow::{anyhow, bail};
 use lineside_client::{CallError, Client};
 use lineside_lab::{LOOK_EVERY, LocalCluster};
 use lineside_wire::ModelState;
@@ -38,15 +39,14 @@ async fn load_and_generate(
     cluster: &LocalCluster,
     folder: &Path,
     progress: &mut Progress,
-) -> Result<(), String> {
-    link(folder, &cluster.home().models().join(NAME)).map_err(|error| error.to_string())?;
-    let (gateway, _) = cluster.gateway_addresses(GATEWAY).map_err(|error| error.to_string())?;
-    let client =
-        Client::connect(cluster.home().client(), [gateway]).await.map_err(|error| error.to_string())?;
+) -> anyhow::Result<()> {
+    link(folder, &cluster.home().models().join(NAME))?;
+    let (gateway, _) = cluster.gateway_addresses(GATEWAY)?;
+    let client = Client::connect(cluster.home().client(), [gateway]).await?;
     let until = Instant::now() + LOAD_TIMEOUT;
     while !is_ready(&client).await {
         if until <= Instant::now() {
-            return Err(format!("no node has loaded it within {LOAD_TIMEOUT:?}"));
+            bail!("no node has loaded it within {LOAD_TIMEOUT:?}");
         }
         progress.step(format_args!("the nodes load {NAME}"));
         sleep(LOOK_EVERY).await;
@@ -54,9 +54,7 @@ async fn load_and_generate(
     progress.stage(format_args!("prompt for {NAME}: {PROMPT}"));
     let result = timeout(GENERATION_TIMEOUT, stream_response(&client)).await;
     client.close().await;
-    result
-        .map_err(|_| format!("it was not done within {GENERATION_TIMEOUT:?}"))?
-        .map_err(|error| error.to_string())
+    result.map_err(|_| anyhow!("it was not done within {GENERATION_TIMEOUT:?}"))?.map_err(anyhow::Error::from)
 }
 
 async fn stream_response(client: &Client) -> Result<(), CallError> {

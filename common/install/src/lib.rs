@@ -22,4 +22,4 @@ pub use error::{InstallError, InstallFailure, NO_CACHE};
 pub use install::{Check, install};
 pub use package::{Package, PackageFile, Wheel};
 pub use process::{ProcessOutput, RunError, run};
-pub use python::{find_python_package, last_line};
+pub use python::{PythonError, find_python_package, last_line};

@@ -90,10 +90,11 @@ pub(super) enum NoPip {
 }
 
 impl Tools {
-    fn package(&self, name: &str) -> Result<Vec<PathBuf>, String> {
-        let output = query(&self.python, &["-c", LOCATE_SCRIPT, name]).map_err(|error| error.to_string())?;
+    fn package(&self, name: &str) -> Result<Vec<PathBuf>, PythonError> {
+        let output = query(&self.python, &["-c", LOCATE_SCRIPT, name])
+            .map_err(|error| PythonError::Interpreter(error.to_string()))?;
         if !output.status.success() {
-            return Err(format!("python3 failed: {}", last_line(&output.stderr)));
+            return Err(PythonError::Interpreter(format!("python3 failed: {}", last_line(&output.stderr))));
         }
         let directories = output.stdout.split(|byte| *byte == 0).filter(|directory| !directory.is_empty());
         Ok(directories.map(|directory| PathBuf::from(OsStr::from_bytes(directory))).collect())
@@ -129,6 +130,17 @@ impl Tools {
     }
 }
 
+/// Why a Python package's files were not found.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PythonError {
+    /// There is no Python, or it cannot be asked.
+    #[error("{0}")]
+    Interpreter(String),
+    /// It has no such package, or the package lacks the files.
+    #[error("{0}")]
+    NoPackage(String),
+}
+
 /// Returns the directories of a Python package, or none if it is not installed.
 ///
 /// The `python3` beside this binary is queried first, then the one in `PATH`: a binary installed from a wheel is in a
@@ -136,14 +148,18 @@ impl Tools {
 ///
 /// # Errors
 /// Python is missing or broken; the text says which.
-pub fn find_python_package(name: &str) -> Result<Vec<PathBuf>, String> {
+pub fn find_python_package(name: &str) -> Result<Vec<PathBuf>, PythonError> {
     let beside = std::env::current_exe().ok().map(|binary| binary.with_file_name("python3"));
     let own = beside.filter(|python| python.is_file());
     let own = own.map(|python| Tools { python: Tool(vec![python.into()]), ..Tools::default() });
     locate_with_fallback(own.as_ref(), &Tools::default(), name)
 }
 
-fn locate_with_fallback(own: Option<&Tools>, fallback: &Tools, name: &str) -> Result<Vec<PathBuf>, String> {
+fn locate_with_fallback(
+    own: Option<&Tools>,
+    fallback: &Tools,
+    name: &str,
+) -> Result<Vec<PathBuf>, PythonError> {
     match own.map(|own| own.package(name)) {
         Some(Ok(directories)) if !directories.is_empty() => Ok(directories),
         // The adjacent Python works, so a missing or broken one in `PATH` is not worth reporting.
@@ -217,13 +233,13 @@ mod tests {
             assert_eq!(find(own, &other).unwrap(), [Path::new("/other")]);
         }
         assert_eq!(find(Some(&empty), &broken).unwrap(), Vec::<PathBuf>::new());
-        assert_eq!(find(Some(&broken), &empty).unwrap_err(), "python3 failed: broken");
+        assert_eq!(find(Some(&broken), &empty).unwrap_err().to_string(), "python3 failed: broken");
     }
 
     #[test]
     fn broken_python_is_reported() {
         assert_eq!(
-            tools("echo 'no encodings' >&2; exit 1", "").package("onnxruntime").unwrap_err(),
+            tools("echo 'no encodings' >&2; exit 1", "").package("onnxruntime").unwrap_err().to_string(),
             "python3 failed: no encodings"
         );
     }

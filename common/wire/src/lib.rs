@@ -50,6 +50,7 @@ mod part;
 mod payload;
 pub mod prediction;
 pub mod problem;
+mod readiness;
 mod request_client;
 mod rollout;
 mod sampling;
@@ -115,6 +116,7 @@ pub use message::{
 pub use part::{PART_BYTES_MAX, PART_HEADER, PART_PARAMETER};
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
 pub use problem::{Diagnostic, Severity};
+pub use readiness::NotReady;
 pub use request_client::RequestClient;
 pub use rollout::*;
 pub use sampling::{Sampling, whole};

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::fnv1a;
-use crate::image_check::ImageLimits;
+use crate::{fnv1a, image_check::ImageLimits};
 
 /// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); more may be added.
 pub mod task_kind {

@@ -1,7 +1,7 @@
 //! Background tasks: dials, state fetches and file writes. The state machines limit their number, and this module adds
 //! a timeout to dials and fetches.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, io, time::Duration};
 
 use lineside_disk::FileWorker;
 use lineside_wire::{MemberState, NodeId};
@@ -19,7 +19,7 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) enum TaskResult {
     Dial { dial: Dial, result: Result<Option<MemberState>, GreetError> },
-    Fetch { node: NodeId, result: Result<MemberState, String> },
+    Fetch { node: NodeId, result: io::Result<MemberState> },
     Write(Result<(), String>),
 }
 
@@ -35,7 +35,7 @@ impl Task {
     fn into_failure(self, reason: String) -> TaskResult {
         match self {
             Self::Dial(dial) => TaskResult::Dial { dial, result: Err(GreetError::Failed(reason)) },
-            Self::Fetch(node) => TaskResult::Fetch { node, result: Err(reason) },
+            Self::Fetch(node) => TaskResult::Fetch { node, result: Err(io::Error::other(reason)) },
             Self::Write => TaskResult::Write(Err(reason)),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    io,
     net::SocketAddr,
     path::Path,
     sync::{Arc, Mutex},
@@ -109,12 +110,12 @@ impl Carrier for Cable {
         })
     }
 
-    fn fetch(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'static, Result<MemberState, String>> {
+    fn fetch(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<MemberState>> {
         let own = self.own.lock().unwrap().address;
         let there = self.network.at(own).and_then(|_| self.network.at(address));
         Box::pin(async move {
             let state = there.as_ref().and_then(state_at).filter(|state| state.node == node);
-            state.ok_or_else(|| "it is not there".to_owned())
+            state.ok_or_else(|| io::Error::other("it is not there"))
         })
     }
 }

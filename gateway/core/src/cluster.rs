@@ -16,14 +16,14 @@ use lineside_balancer::{
 use lineside_diagnosis::ClusterDiagnostic;
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest,
-    MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, Role, StatisticsParams,
+    MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, NotReady, Role, StatisticsParams,
     StatisticsResult, image_check::Measures, method,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
-use crate::errors::Rejection;
+use crate::errors::{Rejection, invalid};
 use management::Management;
 
 /// The cluster as the gateway sees it: a pool of nodes in production, a fake in tests. Futures end at the deadline they
@@ -100,9 +100,9 @@ pub trait InferenceBackend {
     ///
     /// # Errors
     /// The file is not a usable image.
-    fn measure_image(&self, file: &[u8]) -> Result<Measures, String> {
+    fn measure_image(&self, file: &[u8]) -> Result<Measures, Fault> {
         let _ = file;
-        Err("this gateway cannot decode images".to_owned())
+        Err(invalid("this gateway cannot decode images"))
     }
 }
 
@@ -184,7 +184,7 @@ pub trait Membership {
     ///
     /// # Errors
     /// A human-readable reason, for example "no node is alive".
-    fn ready(&self) -> Result<(), String>;
+    fn ready(&self) -> Result<(), NotReady>;
 
     /// Whether all members have been discovered. Until then, a model that is not listed may still be served.
     fn is_complete(&self) -> bool {
@@ -528,13 +528,13 @@ pub struct Check {
 impl Check {
     /// Creates a check with its outcome.
     #[must_use]
-    pub fn new(name: &'static str, outcome: Result<(), String>) -> Self {
-        Self { name, failure: outcome.err(), counts: true }
+    pub fn new(name: &'static str, outcome: Result<(), NotReady>) -> Self {
+        Self { name, failure: outcome.err().map(|error| error.to_string()), counts: true }
     }
 
     /// Creates an informational check, which does not affect readiness.
     #[must_use]
-    pub fn told(name: &'static str, outcome: Result<(), String>) -> Self {
+    pub fn told(name: &'static str, outcome: Result<(), NotReady>) -> Self {
         Self { counts: false, ..Self::new(name, outcome) }
     }
 

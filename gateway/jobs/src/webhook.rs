@@ -275,14 +275,15 @@ async fn post(
         ClientOptions { ca_file: config.webhook_ca.as_deref(), proxy: config.webhook_proxy.as_deref() };
     let request = jobs
         .webhook_client
-        .post(to, options)?
+        .post(to, options)
+        .map_err(|error| error.to_string())?
         .timeout(RESPONSE_TIMEOUT)
         .header(header::CONTENT_TYPE, "application/json")
         .header("webhook-id", &id)
         .header("webhook-timestamp", timestamp)
         .header("webhook-signature", jobs.secret.sign(notice.job.owner, &id, timestamp, &body))
         .body(body);
-    let response = lineside_http::send(request).await?;
+    let response = lineside_http::send(request).await.map_err(|error| error.to_string())?;
     Ok(classify(&response))
 }
 

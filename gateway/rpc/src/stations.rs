@@ -15,7 +15,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     transport::{headers, query::query_pairs, response::HttpResponse},
 };
-use lineside_wire::{Fault, FaultCode, ImageFormat, RequestClient};
+use lineside_wire::{Fault, FaultCode, ImageFormat, NotReady, RequestClient};
 use prometheus_client::registry::Registry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ pub trait StationBackend: Send + Sync {
     }
 
     /// Whether a PLC that connects to the virtual IP should reach this machine. `None` if no station depends on that.
-    fn virtual_ip_check(&self) -> Option<Result<(), String>> {
+    fn virtual_ip_check(&self) -> Option<Result<(), NotReady>> {
         None
     }
 

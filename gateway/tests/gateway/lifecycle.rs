@@ -207,8 +207,8 @@ async fn two_shards_share_one_port_and_one_set_of_counters() {
 }
 
 /// The cluster factory of a gateway that must not start.
-fn no_cluster(_: usize) -> Result<std::sync::Arc<Line>, String> {
-    Err("no shard was to start".to_owned())
+fn no_cluster(_: usize) -> std::io::Result<std::sync::Arc<Line>> {
+    Err(std::io::Error::other("no shard was to start"))
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn a_shard_that_cannot_start_ends_the_server_with_its_reason() {
     let two = NonZeroU32::new(2);
     let server = GatewayServer::bind(GatewayConfig { shards: two, ..config() }, |shard| match shard {
         0 => Ok(std::sync::Arc::new(Line::default())),
-        _ => Err("no socket left".to_owned()),
+        _ => Err(std::io::Error::other("no socket left")),
     });
     let error = server.unwrap().serve(CancellationToken::new()).await.unwrap_err();
     assert!(
@@ -247,7 +247,7 @@ async fn a_shard_that_cannot_start_ends_the_server_with_its_reason() {
 #[tokio::test]
 async fn a_shard_that_panics_ends_the_gateway_which_says_so() {
     let server =
-        GatewayServer::bind(config(), |_| -> Result<std::sync::Arc<Line>, String> { panic!("a defect") });
+        GatewayServer::bind(config(), |_| -> std::io::Result<std::sync::Arc<Line>> { panic!("a defect") });
     let ended = server.unwrap().serve(CancellationToken::new()).await;
     assert!(matches!(ended, Err(GatewayError::Panicked { shard: 0 })), "{ended:?}");
 }

@@ -19,8 +19,8 @@ use lineside_wire::{
     BatchStatistics, BatchingInfo, CallContext, ChangeParams, ChangeResult, ClusterId, ClusterStatus,
     Datatype, EngineInfo, Executed, Fault, FaultCode, InferResult, LoadReport, MemberRow, MembersResult,
     ModelInfo, ModelName, ModelParams, ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId,
-    Parameters, Role, RunReport, Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor,
-    join_tensors, split_tensors, testing,
+    NotReady, Parameters, Role, RunReport, Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec,
+    bytes_tensor, join_tensors, split_tensors, testing,
 };
 use tokio::{
     sync::{Semaphore, watch},
@@ -433,8 +433,12 @@ impl Membership for Line {
         }
     }
 
-    fn ready(&self) -> Result<(), String> {
-        if self.is_ready.load(Ordering::SeqCst) { Ok(()) } else { Err("no node is alive".to_owned()) }
+    fn ready(&self) -> Result<(), NotReady> {
+        if self.is_ready.load(Ordering::SeqCst) {
+            Ok(())
+        } else {
+            Err(NotReady::Member("no node is alive".to_owned()))
+        }
     }
 
     fn is_complete(&self) -> bool {

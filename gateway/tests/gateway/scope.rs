@@ -14,7 +14,7 @@ use lineside_gateway::{
 };
 use lineside_wire::{
     ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelParams,
-    ModelState, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
+    ModelState, NotReady, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
 };
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -123,7 +123,7 @@ impl Membership for NamingCluster {
         self.0.status()
     }
 
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), NotReady> {
         Ok(())
     }
 

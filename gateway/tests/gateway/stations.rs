@@ -9,7 +9,7 @@ use lineside_gateway::stations::{
     ActiveMember, ImageHead, ImageParams, StationBackend, StationList, SwitchParams, TriggerParams,
     unknown_station,
 };
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Fault, FaultCode, NotReady};
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -91,7 +91,7 @@ impl StationBackend for Press {
         Box::pin(async { outcome })
     }
 
-    fn virtual_ip_check(&self) -> Option<Result<(), String>> {
+    fn virtual_ip_check(&self) -> Option<Result<(), NotReady>> {
         None
     }
 

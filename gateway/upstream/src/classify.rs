@@ -108,18 +108,18 @@ pub(crate) fn is_html(headers: &HeaderMap) -> bool {
 /// The failure of a connection. `is_sent` says whether any of the request's body had left.
 pub(crate) fn connection_failure(error: &SendError, is_sent: bool) -> CallFailure {
     let kind = if is_sent { UpstreamFailure::Failed } else { UpstreamFailure::Unavailable };
+    let unreachable = |cause: &str, remedy: &str| {
+        CallFailure::new(kind, Health::Down, format!("cannot be reached: {cause}; {remedy}"))
+    };
     match error {
         SendError::Connect(cause) => {
-            let remedy = match cause.to_ascii_lowercase() {
-                cause if cause.contains("expired") => {
-                    "its certificate has expired: renew it, or correct this machine's clock"
-                }
-                cause if cause.contains("certificate") => {
-                    "check its `ca_file`, and the host name in its `urls`"
-                }
-                _ => "check the server, the network, and its `urls` and `proxy`",
-            };
-            CallFailure::new(kind, Health::Down, format!("cannot be reached: {cause}; {remedy}"))
+            unreachable(cause, "check the server, the network, and its `urls` and `proxy`")
+        }
+        SendError::Certificate { cause, is_expired: true } => {
+            unreachable(cause, "its certificate has expired: renew it, or correct this machine's clock")
+        }
+        SendError::Certificate { cause, is_expired: false } => {
+            unreachable(cause, "check its `ca_file`, and the host name in its `urls`")
         }
         SendError::LinkDown => {
             CallFailure::new(kind, Health::Down, "stopped acknowledging packets: check the network")

@@ -17,26 +17,37 @@ use crate::prediction::{AnyPrediction, Content, each_item, lists_tasks, task_inf
 /// Most characters that an error quotes of a text from a target's description.
 const QUOTE_CHARS_MAX: usize = 64;
 
+/// Why a route's target cannot stand in for the cluster's model.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    /// The descriptions of the two models differ.
+    #[error("{0}")]
+    Model(String),
+    /// Its response is not one that the cluster's model could give.
+    #[error("{0}")]
+    Response(String),
+}
+
 /// Compares the descriptions of the route's model and of a target, for requests with this task (`None`: tensors).
 ///
 /// # Errors
 /// How they differ, such as in their labels, and what to do.
-pub fn models(own: &ModelInfo, target: &ModelInfo, task: Option<Task>) -> Result<(), String> {
+pub fn models(own: &ModelInfo, target: &ModelInfo, task: Option<Task>) -> Result<(), Mismatch> {
     let Some(task) = task else { return tensors::compare(own, target) };
     if lists_tasks(target) && !target.tasks.contains(&task) {
-        return Err(format!(
+        return Err(Mismatch::Model(format!(
             "the target has no task {}: add one to its model.toml, or name another",
             task.as_str()
-        ));
+        )));
     }
     let (Some(ours), Some(theirs)) = (task_info(own, task), task_info(target, task)) else { return Ok(()) };
     let name = own.name.as_str();
     for (ours, theirs) in [(&ours.kind, &theirs.kind), (&ours.section, &theirs.section)] {
         if differ(ours, theirs) {
-            return Err(format!(
+            return Err(Mismatch::Model(format!(
                 "the target's task is {}, that of {name} is {ours:?}: name another",
                 quoted(theirs)
-            ));
+            )));
         }
     }
     match (&ours.output, &theirs.output) {
@@ -45,24 +56,27 @@ pub fn models(own: &ModelInfo, target: &ModelInfo, task: Option<Task>) -> Result
     }
 }
 
-fn compare_outputs(name: &str, ours: &TaskOutput, theirs: &TaskOutput) -> Result<(), String> {
+fn compare_outputs(name: &str, ours: &TaskOutput, theirs: &TaskOutput) -> Result<(), Mismatch> {
     Err(if differ(&ours.labels_hash, &theirs.labels_hash) {
-        format!(
+        Mismatch::Model(format!(
             "the target's {} labels are not the {} labels of {name}: give both the same names, in any order",
             theirs.labels, ours.labels
-        )
+        ))
     } else if !ours.verdicts.is_empty() && ours.verdicts != theirs.verdicts {
-        format!(
+        Mismatch::Model(format!(
             "the target does not give the verdicts of {name}, {}: copy that section into its model.toml",
             ours.verdicts.join(" for pass and ") + " for fail"
-        )
+        ))
     } else if !ours.box_field.is_empty() && ours.box_field != theirs.box_field {
-        format!("the target's boxes lack the field {:?} of {name}: name a model that has it", ours.box_field)
+        Mismatch::Model(format!(
+            "the target's boxes lack the field {:?} of {name}: name a model that has it",
+            ours.box_field
+        ))
     } else if differ(&ours.dimensions, &theirs.dimensions) {
-        format!(
+        Mismatch::Model(format!(
             "the target's embeddings have {} dimensions, those of {name} have {}: name the same model",
             theirs.dimensions, ours.dimensions
-        )
+        ))
     } else {
         return Ok(());
     })
@@ -86,9 +100,10 @@ pub fn response(
     request: &InferParams,
     outputs: &[TensorHeader],
     payload: &bytes::Bytes,
-) -> Result<(), String> {
-    let outputs = split_tensors(outputs.to_vec(), payload)
-        .map_err(|_| "the outputs' bytes do not fit their names, datatypes and shapes".to_owned())?;
+) -> Result<(), Mismatch> {
+    let outputs = split_tensors(outputs.to_vec(), payload).map_err(|_| {
+        Mismatch::Response("the outputs' bytes do not fit their names, datatypes and shapes".to_owned())
+    })?;
     let Some(task) = request.task else { return tensors::check(own, request, &outputs) };
     let info = own.and_then(|own| task_info(own, task));
     match task {
@@ -105,7 +120,7 @@ fn check_embeddings(
     info: Option<&TaskInfo>,
     request: &InferParams,
     outputs: &[Tensor],
-) -> Result<(), String> {
+) -> Result<(), Mismatch> {
     let is_wanted = |name: &str| request.outputs.is_empty() || request.outputs.iter().any(|own| own == name);
     let count = request.inputs.first().and_then(tensors::first_dimension).unwrap_or(-1);
     if is_wanted(Task::TOKEN_COUNT) {
@@ -123,12 +138,12 @@ fn check_embeddings(
     let vectors = &tensors::expect(outputs, Task::EMBEDDING, Datatype::Fp32, &[count, width])?.bytes;
     let is_finite = |bytes: &[u8; 4]| f32::from_le_bytes(*bytes).is_finite();
     if vectors.is_empty() || !vectors.as_chunks().0.iter().all(is_finite) {
-        return Err("an embedding is empty, or holds NaN or infinity".to_owned());
+        return Err(Mismatch::Response("an embedding is empty, or holds NaN or infinity".to_owned()));
     }
     Ok(())
 }
 
-fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), String> {
+fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), Mismatch> {
     let kind = info.map_or("", |info| info.kind.as_str());
     let malformed = || {
         let kind = if kind.is_empty() { "a known task" } else { kind };
@@ -140,10 +155,15 @@ fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), Stri
 
     if kind == task_kind::PIPELINE {
         // A single model's verdict, or none, cannot stand in for one over several steps.
-        let prediction = serde_json::from_slice::<PipelinePrediction>(document).map_err(|_| malformed())?;
-        return if is_verdict(prediction.verdict.as_deref()) { Ok(()) } else { Err(lacks_verdict(words)) };
+        let prediction = serde_json::from_slice::<PipelinePrediction>(document)
+            .map_err(|_| Mismatch::Response(malformed()))?;
+        return if is_verdict(prediction.verdict.as_deref()) {
+            Ok(())
+        } else {
+            Err(Mismatch::Response(lacks_verdict(words)))
+        };
     }
-    let prediction = AnyPrediction::read(document).ok_or_else(malformed)?;
+    let prediction = AnyPrediction::read(document).ok_or_else(malformed).map_err(Mismatch::Response)?;
     let is_list = prediction.rows.is_none() && prediction.results.is_some();
     // A list of texts has no verdict of its own, whereas a table has.
     let mut has_verdicts = is_list || is_verdict(prediction.verdict.as_deref());
@@ -161,9 +181,9 @@ fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), Stri
         ["", task_kind::TEXT_CLASSIFICATION, task_kind::ENTITY_RECOGNITION, task_kind::RERANKING]
             .contains(&kind);
     if read.is_none() || (is_empty && !(is_list && takes_lists)) {
-        return Err(malformed());
+        return Err(Mismatch::Response(malformed()));
     }
-    if has_verdicts { Ok(()) } else { Err(lacks_verdict(words)) }
+    if has_verdicts { Ok(()) } else { Err(Mismatch::Response(lacks_verdict(words))) }
 }
 
 #[derive(serde::Deserialize)]

@@ -101,7 +101,10 @@ impl CredentialCache {
             Some(Ok(old)) if !old.client.is_outdated() => Arc::clone(&old.client),
             _ => {
                 let options = ClientOptions { ca_file: ca_file.as_deref(), proxy: proxy.as_deref() };
-                Arc::new(ServiceClient::new(options, self.uses_tls).map_err(|error| unusable(&error))?)
+                Arc::new(
+                    ServiceClient::new(options, self.uses_tls)
+                        .map_err(|error| unusable(&error.to_string()))?,
+                )
             }
         };
         Ok(Arc::new(Credentials { client, authorization }))

@@ -84,6 +84,17 @@ impl UpstreamFailure {
     }
 }
 
+/// Why a call cannot be translated to or from an upstream's protocol.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FormatError {
+    /// The protocol cannot express the request. Nothing was sent.
+    #[error("{0}")]
+    Request(String),
+    /// The response breaks the protocol.
+    #[error("{0}")]
+    Response(String),
+}
+
 /// A failure within this crate, with what it says about the URL.
 #[derive(Clone, Debug)]
 pub(crate) struct CallFailure {

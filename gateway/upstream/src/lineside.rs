@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::{
     Forwarding, UNSURE, Upstream, UpstreamError, UpstreamFailure, UpstreamReply,
+    error::FormatError,
     exchange::HttpCall,
     oip::{self, malformed, model_path},
 };
@@ -37,7 +38,7 @@ pub(crate) async fn predict(
     let mut exchange = upstream.send(call, forwarding).await?;
     let body = exchange.body(forwarding).await?;
     let PredictResponse { version, is_unsure, tensor } =
-        prediction(&body).map_err(|error| malformed(&mut exchange, &error.to_string()))?;
+        prediction(&body).map_err(|error| malformed(&mut exchange, error))?;
     let output = TensorHeader {
         name: Task::PREDICTION.to_owned(),
         datatype: Datatype::Bytes,
@@ -91,7 +92,7 @@ async fn models_get(
     let forwarding = Forwarding::control(model, deadline);
     let mut exchange = upstream.send(HttpCall { is_inference: false, ..call }, forwarding).await?;
     let response = serde_json::from_slice(&exchange.body(forwarding).await?);
-    match response.map_err(|error| malformed(&mut exchange, &error.to_string()))? {
+    match response.map_err(|error| malformed(&mut exchange, error))? {
         RpcResponse { result: Some(info), .. } => {
             // Such a description lacks the inputs and tasks, and the caller would keep it.
             if info.state != ModelState::Ready && !info.engine.as_ref().is_some_and(|engine| engine.on_demand)
@@ -113,18 +114,22 @@ async fn models_get(
     }
 }
 
-fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Result<HttpCall, String> {
+fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Result<HttpCall, FormatError> {
     let length = match &params.inputs[..] {
         [input] if input.datatype == Datatype::Bytes && input.shape.iter().all(|dim| *dim == 1) => {
             input.byte_length
         }
-        _ => return Err("a prediction has one input, with one element of BYTES".to_owned()),
+        _ => {
+            return Err(FormatError::Request(
+                "a prediction has one input, with one element of BYTES".to_owned(),
+            ));
+        }
     };
     let pieces = payload.clone().into_chunks();
     let file: Vec<Bytes> =
         oip::slice(&pieces, LENGTH_BYTES..usize::try_from(length).unwrap_or(usize::MAX)).collect();
     if file.is_empty() {
-        return Err("the input is empty".to_owned());
+        return Err(FormatError::Request("the input is empty".to_owned()));
     }
     let mut call =
         HttpCall::post(model_path(model, params.version) + "/predict", "application/octet-stream", file);
@@ -132,15 +137,19 @@ fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Resul
     for (name, value) in &params.parameters {
         let value = match (name.as_str(), value) {
             (Task::CONTENT_TYPE, Parameter::Text(media)) => {
-                let media =
-                    HeaderValue::from_bytes(media.as_bytes()).map_err(|_| "the content type is invalid")?;
+                let media = HeaderValue::from_bytes(media.as_bytes())
+                    .map_err(|_| FormatError::Request("the content type is invalid".to_owned()))?;
                 call.headers.insert(header::CONTENT_TYPE, media);
                 continue;
             }
             ("top_k" | "threshold", Parameter::Integer(number)) => number.to_string(),
             ("threshold", Parameter::Number(number)) => number.to_string(),
             ("heatmap", Parameter::Bool(flag)) => flag.to_string(),
-            _ => return Err(format!("/predict does not take the parameter {name:?} with this value")),
+            _ => {
+                return Err(FormatError::Request(format!(
+                    "/predict does not take the parameter {name:?} with this value"
+                )));
+            }
         };
         call.path += &format!("{separator}{name}={value}");
         separator = '&';

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::{
     Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply,
+    error::FormatError,
     exchange::{Exchange, HttpCall},
     extensions::Extensions,
 };
@@ -48,17 +49,18 @@ pub(crate) async fn infer(
         Layout::parse(&json, &params.outputs)
     } else {
         let (worker, wanted) = (FileWorker::default(), params.outputs.clone());
-        worker.run(move || Layout::parse(&json, &wanted)).await.map_err(|error| error.to_string())
+        let parsed = worker.run(move || Ok(Layout::parse(&json, &wanted))).await;
+        parsed.map_err(|error| FormatError::Response(error.to_string())).flatten()
     };
-    let layout = layout.map_err(|problem| malformed(&mut exchange, &problem))?;
+    let layout = layout.map_err(|problem| malformed(&mut exchange, problem))?;
     exchange.check_length(layout.length(), forwarding)?;
     exchange.reserve(layout.length(), forwarding)?;
     let mut decoder = layout.into_decoder();
     while let Some(chunk) = binary {
-        decoder.push(&chunk).map_err(|problem| malformed(&mut exchange, &problem))?;
+        decoder.push(&chunk).map_err(|problem| malformed(&mut exchange, problem))?;
         binary = exchange.bounded_chunk(forwarding).await?;
     }
-    let reply = decoder.finish().map_err(|problem| malformed(&mut exchange, &problem))?;
+    let reply = decoder.finish().map_err(|problem| malformed(&mut exchange, problem))?;
     Ok(UpstreamReply { took: exchange.succeed(None), ..reply })
 }
 
@@ -77,8 +79,7 @@ pub(crate) async fn describe(
     let forwarding = Forwarding::control(model, deadline);
     let mut exchange = upstream.send(HttpCall::get(model_path(model, None)), forwarding).await?;
     let metadata = serde_json::from_slice(&exchange.body(forwarding).await?);
-    let Metadata { versions, inputs, outputs } =
-        metadata.map_err(|error| malformed(&mut exchange, &error.to_string()))?;
+    let Metadata { versions, inputs, outputs } = metadata.map_err(|error| malformed(&mut exchange, error))?;
     exchange.succeed(None);
     // So that no request has to ask.
     extensions(upstream, deadline).await;
@@ -111,7 +112,7 @@ pub(crate) fn slice(pieces: &[Bytes], range: Range<usize>) -> impl Iterator<Item
     })
 }
 
-pub(crate) fn malformed(exchange: &mut Exchange, problem: &str) -> UpstreamError {
+pub(crate) fn malformed(exchange: &mut Exchange, problem: impl std::fmt::Display) -> UpstreamError {
     exchange.fail(format_args!("its response is malformed: {problem}"))
 }
 
@@ -140,8 +141,8 @@ async fn encode(
         let no_memory = |_| upstream.unsupported("the gateway has no memory to write it as JSON");
         (forwarding.reserve)(payload.length().saturating_mul(JSON_TIMES)).map_err(no_memory)?;
         let (params, tensors, model) = (params.clone(), tensors.clone(), forwarding.model.to_owned());
-        let encoded = FileWorker::default().run(move || request::json(&params, &tensors, &model)).await;
-        encoded.map_err(|error| error.to_string())
+        let encoded = FileWorker::default().run(move || Ok(request::json(&params, &tensors, &model))).await;
+        encoded.map_err(|error| FormatError::Request(error.to_string())).flatten()
     };
     match call {
         Ok(call) => Ok(call),

@@ -5,6 +5,20 @@ use std::{
     time::Duration,
 };
 
+/// Why a broker's settings are unusable.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidBroker {
+    /// Its `url` is invalid.
+    #[error("{0}")]
+    Url(String),
+    /// Another key is missing or invalid, or does not apply to its kind.
+    #[error("{0}")]
+    Setting(String),
+    /// A file that it names is unusable.
+    #[error("{0}")]
+    File(String),
+}
+
 /// One `[[brokers]]` table of the settings file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BrokerConfig {
@@ -175,7 +189,7 @@ mod tests {
             (plain(config_of(Kind::Kafka, "kafka://a.lan")), "needs a user"),
         ] {
             let why = config.check().unwrap_err();
-            assert!(why.contains(part), "{why}");
+            assert!(why.to_string().contains(part), "{why}");
         }
     }
 
@@ -189,11 +203,11 @@ mod tests {
             ..BrokerConfig::default()
         };
         assert_eq!(config(Kind::Mqtt3, Some("leipzig")).check(), Ok(()));
-        assert!(config(Kind::Mqtt, None).check().unwrap_err().contains("needs a group"));
-        assert!(config(Kind::Kafka, Some("leipzig")).check().unwrap_err().contains("for MQTT"));
+        assert!(config(Kind::Mqtt, None).check().unwrap_err().to_string().contains("needs a group"));
+        assert!(config(Kind::Kafka, Some("leipzig")).check().unwrap_err().to_string().contains("for MQTT"));
         for name in ["", "saxony/leipzig", "leip+zig", "#", "leip\tzig"] {
             let why = config(Kind::Mqtt, Some(name)).check().unwrap_err();
-            assert!(why.contains("sparkplug must be a name"), "{why}");
+            assert!(why.to_string().contains("sparkplug must be a name"), "{why}");
         }
     }
 }

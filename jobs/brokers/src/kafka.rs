@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use crate::{
-    BrokerConfig, Member, SaslMechanism,
+    BrokerConfig, InvalidBroker, Member, SaslMechanism,
     request::{Content, PART},
     session::{
         Acknowledgement, CONNECT_TIMEOUT, Connection, Delivery, Link, LinkError, MESSAGE_BYTES_MAX, Message,
@@ -110,16 +110,18 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
 }
 
 /// Validates the Kafka settings.
-pub(crate) fn check(config: &BrokerConfig) -> Result<(), String> {
+pub(crate) fn check(config: &BrokerConfig) -> Result<(), InvalidBroker> {
     let topic = topic(config);
     if topic.len() > TOPIC_BYTES_MAX || !topic.bytes().all(is_topic_byte) {
-        return Err(format!(
+        return Err(InvalidBroker::Setting(format!(
             "a topic of Kafka has at most {TOPIC_BYTES_MAX} letters, digits, '.', '_' and '-', unlike {topic:?}"
-        ));
+        )));
     }
     let has_user = login::servers(&config.url)?.first().is_some_and(|server| server.user.is_some());
     if config.sasl_mechanism != SaslMechanism::Auto && !has_user {
-        return Err("sasl_mechanism needs a user in url, as in kafkas://line-4@broker.lan".to_owned());
+        return Err(InvalidBroker::Setting(
+            "sasl_mechanism needs a user in url, as in kafkas://line-4@broker.lan".to_owned(),
+        ));
     }
     Ok(())
 }

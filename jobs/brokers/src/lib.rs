@@ -62,7 +62,7 @@ mod session;
 mod stall;
 mod validation;
 
-pub use config::{BrokerConfig, Finished, Kind, SaslMechanism};
+pub use config::{BrokerConfig, Finished, InvalidBroker, Kind, SaslMechanism};
 pub use health::BrokerStatus;
 pub use host::{MODEL_IDENTITY, Member, Models};
 pub use reconnect::Brokers;

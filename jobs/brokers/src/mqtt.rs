@@ -33,7 +33,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
-    BrokerConfig, Member,
+    BrokerConfig, InvalidBroker, Member,
     server::{Server, Stream, password},
     session::{CONNECT_TIMEOUT, LinkError},
     stall::StallTimeout,
@@ -89,15 +89,16 @@ impl Topics {
     ///
     /// # Errors
     /// A message for the user, if nothing can be published to the address.
-    fn address(&self, stored: &str) -> Result<Address, String> {
-        let address: Address = serde_json::from_str(stored).map_err(|error| error.to_string())?;
+    fn address(&self, stored: &str) -> Result<Address, InvalidBroker> {
+        let address: Address =
+            serde_json::from_str(stored).map_err(|error| InvalidBroker::Setting(error.to_string()))?;
         let Address { topic, .. } = &address;
         if topic.is_empty() || topic.contains(['+', '#', '\0']) || topic.starts_with('$') {
-            return Err(format!("{topic:?} is not a valid topic to publish to"));
+            return Err(InvalidBroker::Setting(format!("{topic:?} is not a valid topic to publish to")));
         }
         // The response would be received as a request, in an endless loop.
         if *topic == self.requests {
-            return Err("the response would go to the request topic".to_owned());
+            return Err(InvalidBroker::Setting("the response would go to the request topic".to_owned()));
         }
         Ok(address)
     }
@@ -136,10 +137,12 @@ fn client_id(config: &BrokerConfig, member: &Member, topics: &Topics) -> String 
 type Endpoint = (Connector, Option<(String, String)>);
 
 fn endpoint(config: &BrokerConfig) -> Result<Endpoint, LinkError> {
-    let server = Server::of(&config.url, SCHEMES).map_err(LinkError)?;
+    let server = Server::of(&config.url, SCHEMES).map_err(|error| LinkError(error.to_string()))?;
     let user = server.user.clone();
-    let login = user.map(|user| Ok((user, password(config.password_file.as_deref())?)));
-    let tls = server.tls(config).map_err(LinkError)?;
+    let login = user.map(|user| {
+        Ok((user, password(config.password_file.as_deref()).map_err(|error| error.to_string())?))
+    });
+    let tls = server.tls(config).map_err(|error| LinkError(error.to_string()))?;
     Ok((Connector { server, tls, is_reached: Arc::default() }, login.transpose().map_err(LinkError)?))
 }
 

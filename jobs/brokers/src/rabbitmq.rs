@@ -82,8 +82,8 @@ async fn setup(config: &BrokerConfig, health: &Arc<Health>) -> Result<Connection
 async fn open(config: &BrokerConfig, purpose: &str) -> Result<Amqp, LinkError> {
     let name = format!("lineside {} {purpose}", config.name);
     let properties = || ConnectionProperties::default().with_connection_name(name.clone().into());
-    let server = Server::of(&config.url, SCHEMES).map_err(LinkError)?;
-    let tls = server.tls(config).map_err(LinkError)?;
+    let server = Server::of(&config.url, SCHEMES).map_err(|error| LinkError(error.to_string()))?;
+    let tls = server.tls(config).map_err(|error| LinkError(error.to_string()))?;
     let uri = uri(config, &server)?;
     let mut first_error = None;
     // Without a user in the URL, the certificate identifies one, if the broker has the plugin for that.
@@ -128,9 +128,11 @@ async fn watch(
 fn uri(config: &BrokerConfig, server: &Server) -> Result<AMQPUri, LinkError> {
     let Server { host, port, user, path, .. } = server.clone();
     let userinfo = match user {
-        Some(username) => {
-            AMQPUserInfo { username, password: password(config.password_file.as_deref()).map_err(LinkError)? }
-        }
+        Some(username) => AMQPUserInfo {
+            username,
+            password: password(config.password_file.as_deref())
+                .map_err(|error| LinkError(error.to_string()))?,
+        },
         // RabbitMQ's default user, which it accepts from localhost only.
         None => AMQPUserInfo { username: "guest".to_owned(), password: "guest".to_owned() },
     };

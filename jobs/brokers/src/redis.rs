@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use crate::{
-    BrokerConfig, Member,
+    BrokerConfig, InvalidBroker, Member,
     request::{Content, PART},
     server::{Server, password},
     session::{
@@ -70,28 +70,34 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
 }
 
 /// Returns the database number in a URL's path.
-pub(crate) fn database(server: &Server) -> Result<i64, String> {
+pub(crate) fn database(server: &Server) -> Result<i64, InvalidBroker> {
     match &*server.path {
         "" => Ok(0),
         path => path.parse().map_err(|_| {
-            format!(
+            InvalidBroker::Url(format!(
                 "the path of url must be the number of a database, as in redis://redis.lan/0, not {path:?}"
-            )
+            ))
         }),
     }
 }
 
 async fn open(config: &BrokerConfig, reader: &mut JoinSet<LinkError>) -> Result<Client, LinkError> {
-    let server = Server::of(&config.url, SCHEMES).map_err(LinkError)?;
-    let mut login = RedisConnectionInfo::default().set_db(database(&server).map_err(LinkError)?);
+    let server = Server::of(&config.url, SCHEMES).map_err(|error| LinkError(error.to_string()))?;
+    let mut login = RedisConnectionInfo::default()
+        .set_db(database(&server).map_err(|error| LinkError(error.to_string()))?);
     if let Some(user) = &server.user {
         login = login.set_username(user);
     }
     // A server may require a password without a user name.
     if server.user.is_some() || config.password_file.is_some() {
-        login = login.set_password(password(config.password_file.as_deref()).map_err(LinkError)?);
+        login = login.set_password(
+            password(config.password_file.as_deref()).map_err(|error| LinkError(error.to_string()))?,
+        );
     }
-    let stream = server.connect(server.tls(config).map_err(LinkError)?).await.map_err(link_error)?;
+    let stream = server
+        .connect(server.tls(config).map_err(|error| LinkError(error.to_string()))?)
+        .await
+        .map_err(link_error)?;
     let options = AsyncConnectionConfig::new().set_response_timeout(None);
     let stream = crate::stall::StallTimeout::new(stream, RESPONSE_TIMEOUT);
     let (client, driver) = Client::new_with_config(&login, stream, options).await.map_err(link_error)?;
@@ -207,6 +213,6 @@ mod tests {
     fn the_path_of_a_url_is_the_number_of_a_database() {
         let number = |url: &str| database(&Server::of(url, SCHEMES).unwrap());
         assert_eq!((number("redis://redis.lan"), number("rediss://press@redis.lan/3")), (Ok(0), Ok(3)));
-        assert!(number("redis://redis.lan/plant").unwrap_err().contains("number"));
+        assert!(number("redis://redis.lan/plant").unwrap_err().to_string().contains("number"));
     }
 }

@@ -19,7 +19,7 @@ use tokio_rustls::{
     },
 };
 
-use crate::BrokerConfig;
+use crate::{BrokerConfig, InvalidBroker};
 
 /// A byte stream, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -42,16 +42,20 @@ impl Server {
     ///
     /// # Errors
     /// A message that says what is wrong with the URL.
-    pub(crate) fn of(url: &str, schemes: [(&str, u16); 2]) -> Result<Self, String> {
+    pub(crate) fn of(url: &str, schemes: [(&str, u16); 2]) -> Result<Self, InvalidBroker> {
         let [(plain, _), (secure, _)] = schemes;
         let invalid = || format!("url must look like {plain}://broker.lan or {secure}://line-4@broker.lan");
         // Checked before parsing: a password with a slash in it would be parsed as a port and a path.
-        let (_, rest) = url.split_once("://").ok_or_else(invalid)?;
+        let (_, rest) = url.split_once("://").ok_or_else(invalid).map_err(InvalidBroker::Url)?;
         reject_password(rest)?;
-        let uri: Uri = url.parse().map_err(|_| invalid())?;
-        let scheme = uri.scheme_str().ok_or_else(invalid)?;
-        let at = schemes.iter().position(|(name, _)| *name == scheme).ok_or_else(invalid)?;
-        let authority = uri.authority().ok_or_else(invalid)?;
+        let uri: Uri = url.parse().map_err(|_| InvalidBroker::Url(invalid()))?;
+        let scheme = uri.scheme_str().ok_or_else(invalid).map_err(InvalidBroker::Url)?;
+        let at = schemes
+            .iter()
+            .position(|(name, _)| *name == scheme)
+            .ok_or_else(invalid)
+            .map_err(InvalidBroker::Url)?;
+        let authority = uri.authority().ok_or_else(invalid).map_err(InvalidBroker::Url)?;
         let user = authority.as_str().rsplit_once('@').map(|(user, _)| percent_decode(user));
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let path = percent_decode(uri.path().trim_start_matches('/'));
@@ -68,17 +72,17 @@ impl Server {
     }
 
     /// Returns the TLS settings, with the trusted CAs and the client certificate, or `None` for a plaintext URL.
-    pub(crate) fn tls(&self, config: &BrokerConfig) -> Result<Option<Arc<ClientConfig>>, String> {
+    pub(crate) fn tls(&self, config: &BrokerConfig) -> Result<Option<Arc<ClientConfig>>, InvalidBroker> {
         if !self.is_secure {
             return Ok(None);
         }
-        let roots = config
-            .ca_file
-            .clone()
-            .or_else(system_roots)
-            .ok_or("this machine has no trusted CAs: install ca-certificates, or set ca_file")?;
-        let mut tls =
-            outside_client_config(&roots).map_err(|error| format!("{}: {error}", roots.display()))?;
+        let roots = config.ca_file.clone().or_else(system_roots).ok_or_else(|| {
+            InvalidBroker::File(
+                "this machine has no trusted CAs: install ca-certificates, or set ca_file".to_owned(),
+            )
+        })?;
+        let mut tls = outside_client_config(&roots)
+            .map_err(|error| InvalidBroker::File(format!("{}: {error}", roots.display())))?;
         if let (Some(certificate), Some(key)) = (&config.cert_file, &config.key_file) {
             let identity = SingleCertAndKey::from(identity(certificate, key, &tls)?);
             Arc::make_mut(&mut tls).client_auth_cert_resolver = Arc::new(identity);
@@ -88,24 +92,31 @@ impl Server {
 }
 
 /// Reads a client certificate and its key, at each connection: a renewed one needs no restart.
-fn identity(certificate: &Path, key: &Path, tls: &ClientConfig) -> Result<CertifiedKey, String> {
+fn identity(certificate: &Path, key: &Path, tls: &ClientConfig) -> Result<CertifiedKey, InvalidBroker> {
     let (cert_file, key_file) = (certificate.display(), key.display());
-    let chain = secret::read_pem(certificate).map_err(|error| format!("cert_file {cert_file}: {error}"))?;
+    let chain = secret::read_pem(certificate)
+        .map_err(|error| InvalidBroker::File(format!("cert_file {cert_file}: {error}")))?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&chain).collect();
-    let chain = chain.map_err(|error| format!("cert_file {cert_file}: {error}"))?;
-    let key = secret::read_pem(key).map_err(|error| format!("key_file {key_file}: {error}"))?;
-    let key = PrivateKeyDer::from_pem_slice(&key)
-        .map_err(|error| format!("key_file {key_file} must hold an unencrypted key in PEM: {error}"))?;
+    let chain = chain.map_err(|error| InvalidBroker::File(format!("cert_file {cert_file}: {error}")))?;
+    let key = secret::read_pem(key)
+        .map_err(|error| InvalidBroker::File(format!("key_file {key_file}: {error}")))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| {
+        InvalidBroker::File(format!("key_file {key_file} must hold an unencrypted key in PEM: {error}"))
+    })?;
     CertifiedKey::from_der(chain, key, tls.crypto_provider()).map_err(|error| {
-        format!("cert_file {cert_file} is not a PEM certificate for key_file {key_file}: {error}")
+        InvalidBroker::File(format!(
+            "cert_file {cert_file} is not a PEM certificate for key_file {key_file}: {error}"
+        ))
     })
 }
 
 /// Rejects a password before the host of a URL. `rest` is the URL after `://`.
-pub(crate) fn reject_password(rest: &str) -> Result<(), String> {
+pub(crate) fn reject_password(rest: &str) -> Result<(), InvalidBroker> {
     if rest.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
-        return Err("url has a password in it, which lists and logs would show: write it into password_file"
-            .to_owned());
+        return Err(InvalidBroker::Url(
+            "url has a password in it, which lists and logs would show: write it into password_file"
+                .to_owned(),
+        ));
     }
     Ok(())
 }
@@ -116,9 +127,9 @@ fn percent_decode(part: &str) -> String {
 }
 
 /// Reads a password file, without the line ending. It is read at each connection: a new password needs no restart.
-pub(crate) fn password(file: Option<&Path>) -> Result<String, String> {
+pub(crate) fn password(file: Option<&Path>) -> Result<String, InvalidBroker> {
     let Some(file) = file else { return Ok(String::new()) };
-    secret::read(file).map_err(|why| format!("password_file {} {why}", file.display()))
+    secret::read(file).map_err(|why| InvalidBroker::File(format!("password_file {} {why}", file.display())))
 }
 
 #[cfg(test)]
@@ -143,7 +154,7 @@ mod tests {
             ("mqtt://line-4:secret?#@broker.lan", "password_file"),
         ] {
             let why = server(url).unwrap_err();
-            assert!(why.contains(part) && !why.contains("secret"), "{why}");
+            assert!(why.to_string().contains(part) && !why.to_string().contains("secret"), "{why}");
         }
     }
 
@@ -158,7 +169,7 @@ mod tests {
     fn a_password_is_the_line_of_its_file() {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("password");
-        assert!(password(Some(&file)).unwrap_err().contains("does not exist"));
+        assert!(password(Some(&file)).unwrap_err().to_string().contains("does not exist"));
         std::fs::write(&file, " geheim \n").unwrap();
         assert_eq!(password(Some(&file)).unwrap(), " geheim ");
         assert_eq!(password(None).unwrap(), "");

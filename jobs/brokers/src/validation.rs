@@ -1,16 +1,16 @@
 //! Checks a source's settings against its protocol.
 
-use crate::config::{BrokerConfig, Kind, SaslMechanism};
+use crate::config::{BrokerConfig, InvalidBroker, Kind, SaslMechanism};
 
 impl BrokerConfig {
     /// Checks that the URL and the other settings are valid for the source's kind.
     ///
     /// # Errors
     /// A message for the user that says what is wrong.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidBroker> {
         self.check_applicable()?;
         if self.sparkplug_host.is_some() && self.sparkplug.is_none() {
-            return Err("sparkplug_host needs a group in sparkplug".to_owned());
+            return Err(InvalidBroker::Setting("sparkplug_host needs a group in sparkplug".to_owned()));
         }
         #[cfg(feature = "mqtt")]
         for (key, name) in [("sparkplug", &self.sparkplug), ("sparkplug_host", &self.sparkplug_host)] {
@@ -18,12 +18,16 @@ impl BrokerConfig {
                 .as_deref()
                 .is_some_and(|name| name.is_empty() || !name.chars().all(crate::mqtt::sparkplug::fits_topic))
             {
-                return Err(format!("{key} must be a name without '/', '+', '#' and control characters"));
+                return Err(InvalidBroker::Setting(format!(
+                    "{key} must be a name without '/', '+', '#' and control characters"
+                )));
             }
         }
         match self.kind {
             Kind::Folder if self.directory().is_absolute() => Ok(()),
-            Kind::Folder => Err("url must be an absolute path, such as /srv/images".to_owned()),
+            Kind::Folder => {
+                Err(InvalidBroker::Setting("url must be an absolute path, such as /srv/images".to_owned()))
+            }
             #[cfg(feature = "mqtt")]
             Kind::Mqtt | Kind::Mqtt3 => crate::server::Server::of(&self.url, crate::mqtt::SCHEMES).map(drop),
             #[cfg(feature = "rabbitmq")]
@@ -36,12 +40,12 @@ impl BrokerConfig {
                     .map(drop)
             }
             #[allow(unreachable_patterns, reason = "with all features every kind has its arm")]
-            kind => Err(kind.missing_feature()),
+            kind => Err(InvalidBroker::Setting(kind.missing_feature())),
         }
     }
 
     /// Rejects settings that would have no effect.
-    fn check_applicable(&self) -> Result<(), String> {
+    fn check_applicable(&self) -> Result<(), InvalidBroker> {
         let is = |kinds: &[Kind]| kinds.contains(&self.kind);
         let has_tls =
             ["mqtts://", "amqps://", "rediss://", "kafkas://"].iter().any(|tls| self.url.starts_with(tls));
@@ -60,6 +64,6 @@ impl BrokerConfig {
         } else {
             return Ok(());
         };
-        Err(wrong.to_owned())
+        Err(InvalidBroker::Setting(wrong.to_owned()))
     }
 }

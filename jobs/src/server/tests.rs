@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use super::{ServerConfig, ServerPorts, find_server_program, run_server, settings::USER};
+use crate::server::ServerError;
 
 /// Set for the process that [`a_server_ends_with_its_member`] kills: the directory of its server.
 const MEMBER: &str = "LINESIDE_TEST_SERVER_DIRECTORY";
@@ -43,8 +44,8 @@ impl Member {
         self.home.path().join("engine")
     }
 
-    fn run(&mut self) -> watch::Receiver<Result<ServerPorts, String>> {
-        let (state, watched) = watch::channel(Err("it is starting".to_owned()));
+    fn run(&mut self) -> watch::Receiver<Result<ServerPorts, ServerError>> {
+        let (state, watched) = watch::channel(Err(ServerError::Starting));
         self.tasks.spawn(run_server(config(self.program.clone(), self.directory()), state));
         watched
     }
@@ -63,7 +64,7 @@ fn config(program: PathBuf, directory: PathBuf) -> ServerConfig {
     ServerConfig { program, directory, number: 1, routes: Vec::new(), secret: SECRET.to_owned() }
 }
 
-async fn ports(state: &mut watch::Receiver<Result<ServerPorts, String>>) -> ServerPorts {
+async fn ports(state: &mut watch::Receiver<Result<ServerPorts, ServerError>>) -> ServerPorts {
     let serves = timeout(PATIENCE, state.wait_for(Result::is_ok)).await;
     serves.expect("it serves in time").unwrap().clone().unwrap()
 }
@@ -94,7 +95,7 @@ async fn a_server_takes_who_knows_the_secret_and_nobody_else() {
 }
 
 /// Returns a port that forwards to a server's route port, once that is known.
-async fn forward(tasks: &mut JoinSet<()>, mut to: watch::Receiver<Result<ServerPorts, String>>) -> u16 {
+async fn forward(tasks: &mut JoinSet<()>, mut to: watch::Receiver<Result<ServerPorts, ServerError>>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tasks.spawn(async move {
@@ -115,7 +116,7 @@ async fn forward(tasks: &mut JoinSet<()>, mut to: watch::Receiver<Result<ServerP
 async fn three_servers_that_reach_each_other_by_forwarded_ports_keep_three_copies() {
     let mut member = Member::new();
     let (states, mut watched): (Vec<_>, Vec<_>) =
-        (0..3).map(|_| watch::channel(Err("it is starting".to_owned()))).unzip();
+        (0..3).map(|_| watch::channel(Err(ServerError::Starting))).unzip();
     for (number, state) in (1..).zip(states) {
         let mut routes = Vec::new();
         for other in (1..=3).filter(|other| *other != number) {
@@ -145,7 +146,7 @@ async fn a_server_that_is_killed_is_started_again() {
     let killed = member.pid();
     kill_process(killed, Signal::KILL).unwrap();
     let why = timeout(PATIENCE, state.wait_for(Result::is_err)).await.unwrap().unwrap().clone().unwrap_err();
-    assert!(why.starts_with("nats-server ended (signal: 9"), "{why}");
+    assert!(why.to_string().starts_with("nats-server ended (signal: 9"), "{why}");
     connect(ports(&mut state).await, SECRET).await.unwrap();
     assert_ne!(member.pid(), killed);
 }
@@ -177,16 +178,19 @@ async fn a_server_that_cannot_start_says_why() {
     fs::create_dir(member.directory()).unwrap();
     fs::write(member.directory().join("jetstream"), "no directory").unwrap();
     let mut state = member.run();
-    let ended = state.wait_for(|state| matches!(state, Err(why) if why.contains("ended")));
+    let ended = state.wait_for(|state| matches!(state, Err(why) if why.to_string().contains("ended")));
     let why = timeout(PATIENCE, ended).await.unwrap().unwrap().clone().unwrap_err();
-    assert!(why.contains("exit status: 1") && why.to_lowercase().contains("jetstream"), "{why}");
+    assert!(
+        why.to_string().contains("exit status: 1") && why.to_string().to_lowercase().contains("jetstream"),
+        "{why}"
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs the network"]
 async fn a_server_ends_with_its_member() {
     if let Some(directory) = std::env::var_os(MEMBER) {
-        let (state, _watched) = watch::channel(Err(String::new()));
+        let (state, _watched) = watch::channel(Err(ServerError::Starting));
         run_server(config(find_server_program(None).unwrap(), directory.into()), state).await;
         unreachable!("the child runs until it is killed");
     }

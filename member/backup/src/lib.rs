@@ -47,4 +47,4 @@ pub use scratch::Scratch;
 pub use scrub::verify;
 pub use snapshot::check_database;
 pub use sources::Sources;
-pub use status::{Attempts, INCOMPLETE, Status, StatusFile};
+pub use status::{Attempts, FailedBackup, Status, StatusFile};

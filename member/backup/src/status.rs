@@ -18,8 +18,34 @@ use crate::{
     error::{At as _, Result},
 };
 
-/// How the failure of a backup begins that was made without a damaged source. Another attempt would end alike.
-pub const INCOMPLETE: &str = "it is incomplete";
+/// How the stored reason of [`FailedBackup::Incomplete`] begins.
+const INCOMPLETE: &str = "it is incomplete: ";
+
+/// Why a backup does not count. The status file has it as its text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(from = "String", into = "String")]
+pub enum FailedBackup {
+    /// It was made, but lacks a source that is damaged.
+    #[error("{INCOMPLETE}{0}")]
+    Incomplete(String),
+    /// It was not made.
+    #[error("{0}")]
+    Aborted(String),
+}
+
+impl From<String> for FailedBackup {
+    fn from(text: String) -> Self {
+        text.strip_prefix(INCOMPLETE)
+            .map(|why| Self::Incomplete(why.to_owned()))
+            .unwrap_or(Self::Aborted(text))
+    }
+}
+
+impl From<FailedBackup> for String {
+    fn from(failure: FailedBackup) -> Self {
+        failure.to_string()
+    }
+}
 
 const FILE: &str = "state/backup.json";
 const LOCK_FILE: &str = "run/backup.lock";
@@ -51,7 +77,7 @@ pub struct Attempts {
     /// When the newest complete backup began.
     pub succeeded: Option<u64>,
     /// When and why a later one failed.
-    pub failed: Option<(u64, String)>,
+    pub failed: Option<(u64, FailedBackup)>,
     /// The first note of the last attempt, if that succeeded.
     pub note: Option<String>,
 }

@@ -100,7 +100,7 @@ impl ImageSet {
 
     /// Stores an image, or gives it this label if it is there. Returns its id.
     pub(super) fn add(&self, label: Label, file: &Bytes) -> io::Result<String> {
-        DecodedImage::decode(file.clone()).map_err(invalid)?;
+        DecodedImage::decode(file.clone()).map_err(|error| invalid(error.to_string()))?;
         let (id, images) = (Sha256::of(file), self.list()?);
         if images.iter().any(|image| image.id == id) {
             return self.label(std::slice::from_ref(&id), Some(label)).map(|()| id);

@@ -97,8 +97,9 @@ impl Commissioner {
             .as_ref()
             .filter(|gateway| is_loaded && !gateway.shared().routing.covers(&record.model));
         let mut prediction: Value = if let Some(gateway) = gateway {
-            let image =
-                worker_pool::run(usize::MAX, move || as_inspected(image, region)).await.map_err(rejected)?;
+            let image = worker_pool::run(usize::MAX, move || as_inspected(image, region))
+                .await
+                .map_err(|error| rejected(error.to_string()))?;
             let (model, deadline) =
                 ((record.model.as_str(), Some(version)), Instant::now() + HEATMAP_TIMEOUT);
             let (_, prediction) =

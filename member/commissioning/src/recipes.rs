@@ -183,7 +183,7 @@ impl Commissioner {
         plan.pin_followers(&mut change.settings, roster.models());
         let is_pinned = plan.pin_followers(&mut line, roster.models());
         if is_pinned {
-            let text = draft::write(&line).map_err(rejected)?;
+            let text = draft::write(&line).map_err(|error| rejected(error.to_string()))?;
             change.revision = Box::pin(self.stations.push(ca, &text, engineer, false)).await?.0;
         }
         let mut may_have_version = false;
@@ -220,7 +220,7 @@ impl Commissioner {
                 "; only the taught version may stay in the cluster, and a pin of the one before it",
             );
         } else if is_pinned {
-            let text = draft::write(&before).map_err(rejected)?;
+            let text = draft::write(&before).map_err(|error| rejected(error.to_string()))?;
             if Box::pin(self.stations.push(ca, &text, engineer, false)).await.is_err() {
                 fault.message.push_str("; the station stays pinned to the versions that it runs");
             }

@@ -272,7 +272,8 @@ impl Stations {
         });
         // To the nanosecond, so that two calls at once do not share a file either.
         let (own, nonce) = (self.directory.config(), format!("{:?}", wall_clock()));
-        let draft = Draft::new(settings, previous.as_ref(), changes, &own, &nonce).map_err(rejected)?;
+        let draft = Draft::new(settings, previous.as_ref(), changes, &own, &nonce)
+            .map_err(|error| rejected(error.to_string()))?;
         Ok(Checked {
             draft,
             secrets: secrets.map(|secret| secret.filter(|text| !text.0.is_empty())),
@@ -291,7 +292,8 @@ impl Stations {
         let mut others = config.stations.iter().filter(|other| other.name != station.name);
         let problem = place_any(station, roster.rows())
             .err()
-            .or(of_members.err())
+            .map(|error| error.to_string())
+            .or(of_members.err().map(|error| error.to_string()))
             .or_else(|| station.missing_delay().map(str::to_owned))
             .or_else(|| problems::region_conflict(station, roster.models()))
             .or_else(|| Some(others.find_map(|other| station.conflict(other))?.to_string()));
@@ -366,7 +368,7 @@ impl Stations {
 
     async fn order(&self, ca: &CaHandle, member: &str, order: Order) -> Result<(Response, Bytes), Fault> {
         let roster = self.directory.cluster_state.roster();
-        let row = place(member, roster.rows()).map_err(rejected)?;
+        let row = place(member, roster.rows()).map_err(|error| rejected(error.to_string()))?;
         if row.node == self.directory.local.state().node {
             return Box::pin(self.directory.carry_out(order)).await;
         }

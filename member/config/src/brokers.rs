@@ -91,7 +91,7 @@ impl Table for BrokerConfig {
 
     fn problem(&self, others: &[Self]) -> Option<Problem> {
         if let Err(why) = self.check() {
-            return Some((why, "correct it in this table"));
+            return Some((why.to_string(), "correct it in this table"));
         }
         if others.iter().any(|other| other.name == self.name) {
             return Some((format!("two have the name {}", self.name), "give each a name of its own"));

@@ -5,12 +5,12 @@ use std::path::Path;
 use lineside_wire::display::printable;
 use toml::Value;
 
-use crate::push_header::PushHeader;
 use crate::{
     InvalidConfig, Mistake, Origin, Settings,
     error::fail_on,
     keys::{KEYS, Key},
     load::suggest,
+    push_header::PushHeader,
 };
 
 /// The file name in messages about a command's arguments. Each argument is one line.

@@ -11,7 +11,7 @@ use super::{
     revisions::compact,
     tables::{REMOVE, SECTIONS},
 };
-use crate::push_header::PushHeader;
+use crate::{ChangeError, push_header::PushHeader};
 
 /// Returns the revisions that remain in effect after all of `revisions` have been pushed, oldest first.
 pub fn in_effect(revisions: &[SettingsRevision]) -> Vec<SettingsRevision> {
@@ -23,7 +23,7 @@ pub fn in_effect(revisions: &[SettingsRevision]) -> Vec<SettingsRevision> {
 ///
 /// # Errors
 /// Members had different values, which one push cannot restore.
-pub fn undo(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<String, String> {
+pub fn undo(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<String, ChangeError> {
     let mut text = restoring_push(last, before)?;
     // A camera's secret that `last` replaced has been deleted, so the undo keeps the new one.
     for name in entries(&last.text).keys().filter_map(|key| key.strip_prefix("stations.")) {
@@ -40,7 +40,7 @@ pub fn undo(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<Stri
     Ok(text)
 }
 
-fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<String, String> {
+fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Result<String, ChangeError> {
     let is_common = |revision: &&SettingsRevision| [&None, &last.header.to].contains(&&revision.header.to);
     let (common, others): (Vec<_>, Vec<_>) = before.iter().partition(is_common);
     let state = common.iter().fold(String::new(), |state, revision| merge(&state, &revision.text));
@@ -53,11 +53,11 @@ fn restoring_push(last: &SettingsRevision, before: &[SettingsRevision]) -> Resul
     }
     let differs = |revision: &&&SettingsRevision| !touched_keys(&revision.text).is_disjoint(&touched);
     if let Some(other) = others.iter().find(|other| replaces_all || differs(other)) {
-        return Err(format!(
+        return Err(ChangeError::Conflict(format!(
             "revision {} was pushed only to {}, so members would need different settings",
             other.header.id,
             other.header.to.as_deref().unwrap_or_default()
-        ));
+        )));
     }
     let (mut unset, mut restored) = (Vec::new(), BTreeMap::new());
     for key in &touched {
@@ -153,7 +153,9 @@ mod tests {
             Ok(format!("{UNSETS}log.level\n"))
         );
         for text in ["[gateway]\nburst = 9", &format!("{UNSETS}gateway.burst\n"), REPLACES_ALL] {
-            assert!(undo(&revision(2, None, text), &before).unwrap_err().contains("only to line=4"));
+            assert!(
+                undo(&revision(2, None, text), &before).unwrap_err().to_string().contains("only to line=4")
+            );
         }
     }
 }

@@ -54,7 +54,7 @@ pub use push_header::{PushHeader, Stamp};
 pub use pushed::{Beginning, PushedSettings};
 pub use reload::{BrokerChange, ChangedKeys};
 pub use restored::{RESTORED_FILE, restored_settings};
-pub use revisions::next_counter;
+pub use revisions::{ChangeError, next_counter};
 pub use sections::{
     ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node,
     Preset, host_name,

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
 
-use super::push_header::PushHeader;
-use super::tables::{REMOVE, SECTIONS};
+use super::{
+    push_header::PushHeader,
+    tables::{REMOVE, SECTIONS},
+};
 
 /// Lists what a push sets or removes, in the units of [`entries`].
 pub fn touched_keys(push: &str) -> BTreeSet<String> {

@@ -37,6 +37,17 @@ pub fn next_counter(known: &[(u64, bool)]) -> u64 {
     known.iter().map(|(counter, _)| *counter).filter(plausible).max().unwrap_or(0).saturating_add(1)
 }
 
+/// Why the pushed settings cannot be changed as requested.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    /// The new settings are invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The change does not fit the revisions that exist.
+    #[error("{0}")]
+    Conflict(String),
+}
+
 /// The revisions that one member has. The caller verifies signatures before it inserts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -88,15 +99,17 @@ impl RevisionLog {
     }
 
     /// Checks that a new push comes after all known ones, and fits.
-    pub fn admit(&self, revision: &SettingsRevision) -> Result<(), String> {
+    pub fn admit(&self, revision: &SettingsRevision) -> Result<(), ChangeError> {
         if self.revisions.last().is_some_and(|last| revision.header.id.counter <= last.header.id.counter) {
-            return Err("another push has finished in the meantime: push again".to_owned());
+            return Err(ChangeError::Conflict(
+                "another push has finished in the meantime: push again".to_owned(),
+            ));
         }
         let after = self.with(revision);
         if REVISIONS_MAX / 2 < after.len() || LOG_BYTES_MAX / 2 < bytes(&after) {
-            return Err(
-                "too many pushes are still in effect: push one complete file with --replace".to_owned()
-            );
+            return Err(ChangeError::Conflict(
+                "too many pushes are still in effect: push one complete file with --replace".to_owned(),
+            ));
         }
         Ok(())
     }

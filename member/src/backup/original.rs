@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_certs::{Credentials, Refusal};
-use lineside_disk::{self as disk, FileWorker, StateFile};
+use lineside_disk::{FileWorker, StateFile};
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::state::ClusterState,

@@ -2,17 +2,15 @@
 //!
 //! Only the child process accesses the destination, so a hung mount cannot block the member.
 
-use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use lineside_backup::{Attempts, INCOMPLETE, Status};
+use lineside_backup::{Attempts, FailedBackup, Status};
 use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
 use lineside_member_control::cluster::local_member::LocalMember;
-use lineside_wire::backoff::Backoff;
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{Diagnostic, Severity, wall_clock};
+use lineside_wire::{Diagnostic, Severity, backoff::Backoff, time::unix_seconds, wall_clock};
 use tokio::{
     process::Command,
     sync::watch,
@@ -49,9 +47,9 @@ impl BackupSchedule {
     /// Runs until it is aborted, which kills a running backup.
     pub(crate) async fn run(mut self) -> &'static str {
         let (files, mut status, mut saved) = (FileWorker::default(), Status::default(), None);
-        let mut running: Option<BoxFuture<'static, Result<(), String>>> = None;
+        let mut running: Option<BoxFuture<'static, Result<(), FailedBackup>>> = None;
         // The start and the failure of the last scheduled backup, which may not have written the status file.
-        let (mut started, mut failed) = (0, None::<(u64, String)>);
+        let (mut started, mut failed) = (0, None::<(u64, FailedBackup)>);
         let (mut backoff, mut not_before) = (Backoff::new(RETRY_MIN, RETRY_MAX), Instant::now());
         let mut config = Arc::clone(&self.settings.borrow_and_update());
         loop {
@@ -116,7 +114,7 @@ fn is_due(attempts: &Attempts, interval: Duration, now: u64) -> bool {
     let is_old = |at: u64| now.abs_diff(at) >= interval.as_secs();
     match &attempts.failed {
         // Retries would rotate the older backups out within hours.
-        Some((at, why)) if why.starts_with(INCOMPLETE) => is_old(*at),
+        Some((at, FailedBackup::Incomplete(_))) => is_old(*at),
         Some(_) => true,
         None => attempts.succeeded.is_none_or(is_old),
     }
@@ -140,8 +138,9 @@ fn diagnostics(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagn
 }
 
 /// Runs one backup in a child process. Dropping the future kills the child.
-async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String> {
-    let cannot_run = |error: std::io::Error| format!("cannot run `lineside backup`: {error}");
+async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), FailedBackup> {
+    let cannot_run =
+        |error: std::io::Error| FailedBackup::Aborted(format!("cannot run `lineside backup`: {error}"));
     let mut command = Command::from(lineside_disk::own_command("backup").map_err(cannot_run)?);
     command.args(["--for-member", "--data-dir"]).arg(config.data_dir());
     // Pass the effective settings, since the file may have changed without a reload. A backup to another directory
@@ -167,7 +166,7 @@ async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String
     let parts: Vec<_> = labelled.filter(|(label, _)| labels.contains(label)).map(|(_, text)| text).collect();
     let why = if parts.is_empty() { format!("it ended ({})", output.status) } else { parts.join(": ") };
     tracing::error!(why = why.as_str(), "a backup failed");
-    Err(if is_incomplete { format!("{INCOMPLETE}: {why}") } else { why })
+    Err(if is_incomplete { FailedBackup::Incomplete(why) } else { FailedBackup::Aborted(why) })
 }
 
 #[cfg(test)]
@@ -179,7 +178,7 @@ mod tests {
     #[test]
     fn a_backup_is_due_after_its_interval_a_failure_or_a_wrong_clock() {
         let due = |succeeded, failed: bool| {
-            let failed = failed.then(|| (99 * HOUR, "full".to_owned()));
+            let failed = failed.then(|| (99 * HOUR, "full".to_owned().into()));
             let attempts = Attempts { succeeded, failed, note: None };
             is_due(&attempts, Duration::from_secs(12 * HOUR), 100 * HOUR)
         };
@@ -191,7 +190,7 @@ mod tests {
     #[test]
     fn a_failure_shows_for_a_day_and_on_a_schedule_for_good_as_does_a_note() {
         let (mut status, nas) = (Status::default(), Path::new("/mnt/nas/press/"));
-        let (failed, stick) = (Some((HOUR, "it is full".to_owned())), Path::new("/media/stick"));
+        let (failed, stick) = (Some((HOUR, "it is full".to_owned().into())), Path::new("/media/stick"));
         status.set(nas, Attempts { succeeded: Some(1), failed, note: None });
         status.set(stick, Attempts { succeeded: Some(2), failed: None, note: Some("it lacks x".to_owned()) });
         let found = diagnostics(&status, None, 2 * HOUR);

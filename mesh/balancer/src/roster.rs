@@ -14,7 +14,7 @@ use std::{
 use lineside_diagnosis::{ClusterDiagnostic, diagnose};
 use lineside_wire::{
     ClusterId, ClusterStatus, EngineInfo, LoadReport, MemberRow, MemberState, MembersResult, ModelInfo,
-    ModelName, ModelState, ModelVersion, NodeId, Role, RolloutState, Standing,
+    ModelName, ModelState, ModelVersion, NodeId, NotReady, Role, RolloutState, Standing,
 };
 
 use crate::{Candidate, EjectionReason, PeerStatistics, Served, Serves};
@@ -114,7 +114,7 @@ impl Roster {
     ///
     /// # Errors
     /// No node is ready. The error is a human-readable reason.
-    pub fn ready(&self) -> Result<(), String> {
+    pub fn ready(&self) -> Result<(), NotReady> {
         self.ready_while(None)
     }
 
@@ -122,16 +122,21 @@ impl Roster {
     ///
     /// # Errors
     /// No other node is ready. The error is a human-readable reason.
-    pub fn ready_while(&self, starting: Option<NodeId>) -> Result<(), String> {
+    pub fn ready_while(&self, starting: Option<NodeId>) -> Result<(), NotReady> {
         let nodes: Vec<_> =
             self.rows().iter().filter_map(|row| node_of(row).map(|node| (row, node))).collect();
         if nodes.is_empty() {
-            return Err("no node has been found yet; is one running on this network?".to_owned());
+            return Err(NotReady::Cluster(
+                "no node has been found yet; is one running on this network?".to_owned(),
+            ));
         }
         let mut active =
             nodes.iter().filter(|(row, node)| standing(row).is_present() && !node.draining && !node.cordoned);
         let Some((_, first)) = active.clone().next() else {
-            return Err(format!("none of the {} known nodes is alive and accepting work", nodes.len()));
+            return Err(NotReady::Cluster(format!(
+                "none of the {} known nodes is alive and accepting work",
+                nodes.len()
+            )));
         };
         if active.any(|(row, node)| starting != Some(row.node) && !is_starting(node)) {
             Ok(())
@@ -140,8 +145,8 @@ impl Roster {
             let done = first.models.iter().filter(is_done).count();
             let name = &first.name;
             Err(match first.models.len() {
-                0 => format!("{name} is still scanning for models"),
-                all => format!("models are still loading: {done} of {all} done on {name}"),
+                0 => NotReady::Cluster(format!("{name} is still scanning for models")),
+                all => NotReady::Cluster(format!("models are still loading: {done} of {all} done on {name}")),
             })
         }
     }

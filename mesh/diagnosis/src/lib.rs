@@ -27,7 +27,8 @@ mod wording;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lineside_wire::{
-    Diagnostic, MemberRow, MemberState, MembersResult, ModelInfo, ModelName, NodeId, Role, Severity, Standing,
+    Diagnostic, MemberRow, MemberState, MembersResult, ModelInfo, ModelName, NodeId, NotReady, Role,
+    Severity, Standing,
 };
 use serde::Serialize;
 
@@ -188,7 +189,7 @@ impl ClusterDiagnostic {
 pub fn diagnose(
     list: &MembersResult,
     all_models: &[ModelInfo],
-    readiness: Result<(), String>,
+    readiness: Result<(), NotReady>,
     now: u64,
 ) -> Vec<ClusterDiagnostic> {
     let rows = list.members.as_slice();
@@ -197,9 +198,10 @@ pub fn diagnose(
     found.extend(trust::no_ca_host(rows));
     found.extend(member_reports(rows));
     found.extend(trust::clock_skew(rows, list.answered_by));
-    found.extend(all_models.iter().filter_map(|model| models::unserved(model)));
+    found.extend(all_models.iter().filter_map(models::unserved));
     found.extend(rows.iter().flat_map(|row| models::replicas(rows, row, all_models)));
-    found.extend(readiness.err().map(|reason| ClusterDiagnostic::problem(subject::NODES, reason)));
+    found
+        .extend(readiness.err().map(|reason| ClusterDiagnostic::problem(subject::NODES, reason.to_string())));
     found.extend(rows.iter().filter_map(|row| cordon(rows, row)));
     found.extend(all_models.iter().filter_map(models::crash));
     found.extend(all_models.iter().filter_map(models::ambiguous_labels));

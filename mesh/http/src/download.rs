@@ -7,7 +7,7 @@ use http::{HeaderMap, StatusCode};
 use lineside_certs::system_roots;
 use reqwest::{Client, NoProxy, Proxy, Response, Url};
 
-use crate::{builder, describe, tls};
+use crate::{ClientError, builder, describe, tls};
 
 /// Longest silence of a server. A mirror may fetch a file before it responds; a download as a whole has no timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ impl Proxies {
     ///
     /// # Errors
     /// A variable does not name an HTTP proxy. The text has its name and not its value.
-    pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+    pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, ClientError> {
         let find = |name: &str| {
             let mut spellings = [name.to_owned(), name.to_ascii_uppercase()].into_iter();
             spellings
@@ -35,7 +35,9 @@ impl Proxies {
             };
             let url = Url::parse(&if url.contains("://") { url } else { format!("http://{url}") }).ok();
             let url = url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(|| {
-                format!("{name} is not the URL of an HTTP proxy, such as http://proxy:3128")
+                ClientError::Proxy(format!(
+                    "{name} is not the URL of an HTTP proxy, such as http://proxy:3128"
+                ))
             })?;
             let (hosts, exceptions) = (NoProxy::from_string(&exceptions), exceptions.clone());
             let proxy =
@@ -63,18 +65,25 @@ impl DownloadClient {
     ///
     /// # Errors
     /// The CA file cannot be read.
-    pub fn new(proxies: Proxies) -> Result<Self, String> {
+    pub fn new(proxies: Proxies) -> Result<Self, ClientError> {
         let builder = builder(tls(system_roots().as_deref())?).read_timeout(READ_TIMEOUT);
         let builder = proxies.0.into_iter().fold(builder, |builder, proxy| builder.proxy(proxy));
-        builder.build().map(Self).map_err(describe)
+        builder.build().map(Self).map_err(describe).map_err(ClientError::Proxy)
     }
 
     /// Sends a GET request, and waits for the head of its response.
     ///
     /// # Errors
     /// There is no response. The text has the cause and not the URL.
-    pub async fn get(&self, url: Url, headers: HeaderMap) -> Result<DownloadResponse, String> {
-        self.0.get(url).headers(headers).send().await.map(DownloadResponse).map_err(describe)
+    pub async fn get(&self, url: Url, headers: HeaderMap) -> Result<DownloadResponse, ClientError> {
+        self.0
+            .get(url)
+            .headers(headers)
+            .send()
+            .await
+            .map(DownloadResponse)
+            .map_err(describe)
+            .map_err(ClientError::Request)
     }
 }
 
@@ -98,8 +107,8 @@ impl DownloadResponse {
     ///
     /// # Errors
     /// The connection broke or timed out.
-    pub async fn chunk(&mut self) -> Result<Option<Bytes>, String> {
-        self.0.chunk().await.map_err(describe)
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
+        self.0.chunk().await.map_err(describe).map_err(ClientError::Request)
     }
 }
 

@@ -61,7 +61,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// The proxy's URL is invalid, or the URL has HTTPS and there are no trusted CAs.
-    pub fn post(&self, url: Url, options: ClientOptions<'_>) -> Result<RequestBuilder, String> {
+    pub fn post(&self, url: Url, options: ClientOptions<'_>) -> Result<RequestBuilder, ClientError> {
         let ca = ca_file(options.ca_file);
         // Plain HTTP works on a machine without any CA.
         let ca = if url.scheme() == "https" { Some(ca?) } else { ca.ok() };
@@ -79,8 +79,8 @@ impl HttpClient {
 ///
 /// # Errors
 /// There is no response. The text has the causes and not the URL, whose query may hold a secret.
-pub async fn send(request: RequestBuilder) -> Result<Response<()>, String> {
-    let mut received = request.send().await.map_err(describe)?;
+pub async fn send(request: RequestBuilder) -> Result<Response<()>, ClientError> {
+    let mut received = request.send().await.map_err(describe).map_err(ClientError::Request)?;
     let mut response = Response::new(());
     (*response.status_mut(), *response.headers_mut()) =
         (received.status(), std::mem::take(received.headers_mut()));
@@ -97,35 +97,53 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     headers.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
 }
 
-fn ca_file(named: Option<&Path>) -> Result<(PathBuf, SystemTime), String> {
+/// Why a client cannot be made, or its request has failed. No text has a URL.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    /// There are no trusted CAs, or their file is unusable.
+    #[error("{0}")]
+    Authorities(String),
+    /// The proxy's settings are invalid.
+    #[error("{0}")]
+    Proxy(String),
+    /// The request got no complete response.
+    #[error("{0}")]
+    Request(String),
+}
+
+fn ca_file(named: Option<&Path>) -> Result<(PathBuf, SystemTime), ClientError> {
     let file = named.map(Path::to_owned).or_else(system_roots);
-    let file = file.ok_or(
-        "this machine has no trusted CAs: install ca-certificates, or name a CA file in the settings",
-    )?;
+    let file = file.ok_or_else(|| {
+        ClientError::Authorities(
+            "this machine has no trusted CAs: install ca-certificates, or name a CA file in the settings"
+                .to_owned(),
+        )
+    })?;
     match fs::metadata(&file).and_then(|metadata| metadata.modified()) {
         Ok(modified) => Ok((file, modified)),
-        Err(error) => Err(format!("{}: {error}", file.display())),
+        Err(error) => Err(ClientError::Authorities(format!("{}: {error}", file.display()))),
     }
 }
 
-fn build(PoolKey { ca, proxy }: &PoolKey) -> Result<Client, String> {
+fn build(PoolKey { ca, proxy }: &PoolKey) -> Result<Client, ClientError> {
     let builder = builder(tls(ca.as_ref().map(|(file, _)| file.as_path()))?);
     let builder = match proxy {
-        Some(proxy) => builder.proxy(Proxy::all(proxy).map_err(describe)?),
+        Some(proxy) => builder.proxy(Proxy::all(proxy).map_err(describe).map_err(ClientError::Proxy)?),
         None => builder,
     };
-    builder.build().map_err(describe)
+    builder.build().map_err(describe).map_err(ClientError::Proxy)
 }
 
 /// Without a CA file, no server is trusted.
-fn tls(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+fn tls(ca_file: Option<&Path>) -> Result<ClientConfig, ClientError> {
     Ok(match ca_file {
         Some(file) => Arc::unwrap_or_clone(
-            outside_client_config(file).map_err(|error| format!("{}: {error}", file.display()))?,
+            outside_client_config(file)
+                .map_err(|error| ClientError::Authorities(format!("{}: {error}", file.display())))?,
         ),
         None => ClientConfig::builder_with_provider(web_provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
+            .map_err(|error| ClientError::Authorities(error.to_string()))?
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth(),
     })
@@ -177,7 +195,7 @@ mod tests {
         lines
     }
 
-    async fn post(client: &HttpClient, url: &str, proxy: Option<&str>) -> Result<u16, String> {
+    async fn post(client: &HttpClient, url: &str, proxy: Option<&str>) -> Result<u16, ClientError> {
         let request = client.post(url.parse().unwrap(), ClientOptions { proxy, ca_file: None })?;
         Ok(send(request.timeout(PATIENCE)).await?.status().as_u16())
     }
@@ -226,7 +244,7 @@ mod tests {
         let url = format!("http://{}/?secret=7", listener.local_addr().unwrap());
         let client = HttpClient::default();
         let error = tokio::join!(serve(&listener, &[""]), post(&client, &url, None)).1.unwrap_err();
-        assert!(error.contains("closed") && !error.contains("secret"), "{error}");
+        assert!(error.to_string().contains("closed") && !error.to_string().contains("secret"), "{error}");
     }
 
     #[test]
@@ -235,6 +253,6 @@ mod tests {
         let client = HttpClient::default();
         assert!(client.post("http://mes.invalid".parse().unwrap(), options).is_ok());
         let error = client.post("https://mes.invalid".parse().unwrap(), options).unwrap_err();
-        assert!(error.contains("/nonexistent/ca.pem"), "{error}");
+        assert!(error.to_string().contains("/nonexistent/ca.pem"), "{error}");
     }
 }

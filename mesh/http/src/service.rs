@@ -1,6 +1,7 @@
 //! Many requests to one service: bodies are not copied, no file is touched, and a cut link is noticed in seconds.
 
 use std::{
+    error::Error,
     io,
     path::{Path, PathBuf},
     pin::Pin,
@@ -17,9 +18,9 @@ use http_body::{Body, Frame, SizeHint};
 use lineside_certs::device_client_config;
 use parking_lot::Mutex;
 use reqwest::{Client, Proxy, Request, Response, Url};
-use rustls::ClientConfig;
+use rustls::{CertificateError, ClientConfig};
 
-use crate::{ClientOptions, builder, ca_file, describe, tls};
+use crate::{ClientError, ClientOptions, builder, ca_file, describe, tls};
 
 /// Longest wait for a connection with its TLS handshake, and for a TCP acknowledgement. It allows for one lost SYN on a
 /// satellite link.
@@ -41,6 +42,13 @@ pub struct ServiceClient {
 pub enum SendError {
     /// No connection came about, so nothing was sent.
     Connect(String),
+    /// The server's certificate is not trusted, so nothing was sent.
+    Certificate {
+        /// What TLS says.
+        cause: String,
+        /// Whether its time is over, by this machine's clock.
+        is_expired: bool,
+    },
     /// The other host stopped acknowledging packets.
     LinkDown,
     /// The connection was closed, or what came is not HTTP.
@@ -52,10 +60,11 @@ impl ServiceClient {
     ///
     /// # Errors
     /// There are no trusted CAs, or the proxy's URL is invalid.
-    pub fn new(options: ClientOptions<'_>, uses_tls: bool) -> Result<Self, String> {
+    pub fn new(options: ClientOptions<'_>, uses_tls: bool) -> Result<Self, ClientError> {
         let ca = uses_tls.then(|| ca_file(options.ca_file)).transpose()?;
         let tls = tls(ca.as_ref().map(|(file, _)| file.as_path()))?;
-        let proxy = options.proxy.map(Proxy::all).transpose().map_err(describe)?;
+        let proxy =
+            options.proxy.map(Proxy::all).transpose().map_err(describe).map_err(ClientError::Proxy)?;
         Ok(Self { ca, tls, proxy, pools: Mutex::default() })
     }
 
@@ -63,8 +72,9 @@ impl ServiceClient {
     ///
     /// # Errors
     /// The file cannot be read, or has no certificate.
-    pub fn for_device(file: &Path) -> Result<Self, String> {
-        let tls = device_client_config(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    pub fn for_device(file: &Path) -> Result<Self, ClientError> {
+        let tls = device_client_config(file)
+            .map_err(|error| ClientError::Authorities(format!("{}: {error}", file.display())))?;
         Ok(Self { ca: Some(ca_file(Some(file))?), tls, proxy: None, pools: Mutex::default() })
     }
 
@@ -179,10 +189,28 @@ impl ServiceResponse {
     }
 }
 
+fn certificate_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a CertificateError> {
+    if let Some(rustls::Error::InvalidCertificate(error)) = error.downcast_ref() {
+        return Some(error);
+    }
+    // The source of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<io::Error>() {
+        Some(error) => certificate_error(error.get_ref()?),
+        None => certificate_error(error.source()?),
+    }
+}
+
 fn send_error(error: reqwest::Error) -> SendError {
     match (error.is_connect(), error.is_timeout()) {
         (true, true) => SendError::Connect(format!("no connection within {} s", LINK_TIMEOUT.as_secs())),
-        (true, false) => SendError::Connect(describe(error)),
+        (true, false) => match certificate_error(&error) {
+            Some(why) => {
+                let is_expired =
+                    matches!(why, CertificateError::Expired | CertificateError::ExpiredContext { .. });
+                SendError::Certificate { cause: describe(error), is_expired }
+            }
+            None => SendError::Connect(describe(error)),
+        },
         // The client sets no timeout of its own after connecting, so this one is TCP's.
         (false, true) => SendError::LinkDown,
         (false, false) => SendError::Broken(describe(error)),

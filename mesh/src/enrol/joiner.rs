@@ -29,7 +29,7 @@ use crate::{
     call::{Response, read_response},
     config::{CLOSE_REASON_TIMEOUT, JOIN_ALPN},
     endpoint::dialling_socket,
-    error::{refusal, tls_alert},
+    error::{ProtocolError, refusal, tls_alert},
     frames::{FrameReader, write_frame},
     runtime::Runtime,
 };
@@ -148,7 +148,7 @@ impl Joiner<'_> {
         })?;
         match self.call(&connection, frame).await {
             Ok(response) => self.decode(response),
-            Err(reason) => Err(self.call_error(&connection, reason).await),
+            Err(reason) => Err(self.call_error(&connection, reason.to_string()).await),
         }
     }
 
@@ -187,17 +187,21 @@ impl Joiner<'_> {
     }
 
     /// Sends the request and reads its response.
-    async fn call(&self, connection: &Connection, frame: EncodedFrame) -> Result<Response, String> {
-        let (mut send, recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
+    async fn call(&self, connection: &Connection, frame: EncodedFrame) -> Result<Response, ProtocolError> {
+        let (mut send, recv) =
+            connection.open_bi().await.map_err(|error| ProtocolError::Closed(error.to_string()))?;
         self.sent.store(true, Ordering::Relaxed);
-        write_frame(&mut send, frame).await.map_err(|error| error.to_string())?;
-        send.finish().map_err(|error| error.to_string())?;
+        write_frame(&mut send, frame).await.map_err(|error| ProtocolError::Closed(error.to_string()))?;
+        send.finish().map_err(|error| ProtocolError::Closed(error.to_string()))?;
         let mut frames = FrameReader::new(recv, limits(), JOIN_TIME_MAX);
-        let frame = frames.next().await.map_err(|error| error.to_string())?;
-        let frame = frame.ok_or("the other side finished the stream")?;
+        let frame = frames.next().await.map_err(|error| ProtocolError::Closed(error.to_string()))?;
+        let frame =
+            frame.ok_or_else(|| ProtocolError::Closed("the other side finished the stream".to_owned()))?;
         match read_response(&frame)? {
             Some((REQUEST_ID, response)) => Ok(response),
-            Some(_) | None => Err("received a frame that belongs to no call".to_owned()),
+            Some(_) | None => {
+                Err(ProtocolError::Closed("received a frame that belongs to no call".to_owned()))
+            }
         }
     }
 

@@ -29,6 +29,7 @@ use crate::{
     offers::Offers,
     persist::WriteQueue,
     rpc,
+    rpc::TrustCallError,
     schedule::Schedule,
     successor::{successor, with_newer_trust},
 };
@@ -52,9 +53,9 @@ const SLEEP_MIN: Duration = Duration::from_millis(50);
 
 /// The result of a background task.
 enum TaskOutput {
-    Fetch { node: NodeId, list: Result<SignedTrust, String> },
-    Offer(Result<(), String>),
-    Renewal(Result<RenewedIdentity, String>),
+    Fetch { node: NodeId, list: Result<SignedTrust, TrustCallError> },
+    Offer(Result<(), TrustCallError>),
+    Renewal(Result<RenewedIdentity, TrustCallError>),
     Recovery(Result<ExpiredAnswer, NotRenewed>),
     Write(Result<(), FileWorkError>),
 }
@@ -310,7 +311,7 @@ impl<H: Host> Agent<H> {
                     && let Err(reason) = outcome
                 {
                     tracing::warn!(
-                        reason,
+                        %reason,
                         "no CA host has merged a superseded trust list: check its revocations"
                     );
                 }
@@ -323,7 +324,7 @@ impl<H: Host> Agent<H> {
                         tracing::info!("another process that shares this identity has renewed it");
                         self.apply_certificate(&identity, None);
                     }
-                    Err(reason) => self.on_renewal_failed(&reason),
+                    Err(reason) => self.on_renewal_failed(&reason.to_string()),
                 }
             }
             TaskOutput::Recovery(response) => {
@@ -381,13 +382,13 @@ impl<H: Host> Agent<H> {
         }
     }
 
-    fn on_fetch_finished(&mut self, node: NodeId, list: Result<SignedTrust, String>) {
+    fn on_fetch_finished(&mut self, node: NodeId, list: Result<SignedTrust, TrustCallError>) {
         let (outcome, reason) = match list {
             Ok(list) => match self.accept_list(&list) {
                 Ok(outcome) => (outcome, String::new()),
                 Err(error) => (FetchOutcome::Rejected, error.to_string()),
             },
-            Err(reason) => (FetchOutcome::NoUpdate, reason),
+            Err(reason) => (FetchOutcome::NoUpdate, reason.to_string()),
         };
         let is_first_rejection = self.list_sync.finish_fetch(node, outcome, Instant::now());
         match outcome {

@@ -41,4 +41,4 @@ mod successor;
 pub use agent::Agent;
 pub use expired::{ExpiredAnswer, NotRenewed, Refusals, renew_expired};
 pub use host::{Host, LocalAuthority, Parts, Peer, Store};
-pub use rpc::{Holders, Offer};
+pub use rpc::{Holders, Offer, TrustCallError};

@@ -39,17 +39,29 @@ pub struct Offer {
     pub signatures: Vec<TrustSignature>,
 }
 
+/// Why a call about trust has brought nothing to install.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TrustCallError {
+    /// No member gave a result.
+    #[error("{0}")]
+    Failed(String),
+    /// The result is not valid for this member.
+    #[error("{0}")]
+    Rejected(String),
+}
+
 /// Fetches a peer's current trust list, without verifying it.
-pub(crate) async fn fetch_trust_list(mesh: &Mesh, from: Destination) -> Result<SignedTrust, String> {
+pub(crate) async fn fetch_trust_list(mesh: &Mesh, from: Destination) -> Result<SignedTrust, TrustCallError> {
     let call = Outbound::new(method::TRUST_GET, Empty {});
     let response = timeout(FETCH_TIMEOUT, mesh.call(from, call)).await;
-    let reply = response.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))?;
-    let reply = reply.map_err(|error| error.to_string())?;
-    decode_part(&reply.result).map_err(|fault| fault.message)
+    let reply =
+        response.map_err(|_| TrustCallError::Failed(format!("no response within {FETCH_TIMEOUT:?}")))?;
+    let reply = reply.map_err(|error| TrustCallError::Failed(error.to_string()))?;
+    decode_part(&reply.result).map_err(|fault| TrustCallError::Failed(fault.message))
 }
 
 /// Has a CA host merge the revocations of a superseded list.
-pub(crate) async fn offer(mesh: &Mesh, to: Destination, list: &SignedTrust) -> Result<(), String> {
+pub(crate) async fn offer(mesh: &Mesh, to: Destination, list: &SignedTrust) -> Result<(), TrustCallError> {
     // As the payload: a list can be longer than a request's document may be.
     let mut payload = PayloadBuilder::new();
     payload.push(list.document.to_vec().into());
@@ -58,8 +70,9 @@ pub(crate) async fn offer(mesh: &Mesh, to: Destination, list: &SignedTrust) -> R
         ..Outbound::new(roles::TRUST_MERGE, Offer { signatures: list.signatures.clone() })
     };
     let response = timeout(RENEW_TIMEOUT, mesh.call(to, call)).await;
-    let reply = response.map_err(|_| format!("no response within {RENEW_TIMEOUT:?}"))?;
-    reply.map(drop).map_err(|error| error.to_string())
+    let reply =
+        response.map_err(|_| TrustCallError::Failed(format!("no response within {RENEW_TIMEOUT:?}")))?;
+    reply.map(drop).map_err(|error| TrustCallError::Failed(error.to_string()))
 }
 
 /// Requests a new certificate from the local CA, if any, and then from each of `ca_hosts` in order.
@@ -68,13 +81,15 @@ pub(crate) async fn renew(
     local_ca: Option<&dyn LocalAuthority>,
     mesh: &Mesh,
     ca_hosts: &[Destination],
-) -> Result<Issued, String> {
+) -> Result<Issued, TrustCallError> {
     // Each renewal generates a new key, so that a key whose response was lost is never used.
     let request = CertificateRequest::new();
     let params = RenewParams { csr: request.csr().to_vec().into() };
     let local = local_ca.map(|local_ca| local_ca.renew(current.holder().clone(), params.clone()));
     let holders = Holders { method: method::CERTS_RENEW, mesh, holders: ca_hosts };
-    let validate = |response| request.renew(current, &response).map_err(|error| error.to_string());
+    let validate = |response| {
+        request.renew(current, &response).map_err(|error| TrustCallError::Rejected(error.to_string()))
+    };
     holders.ask(local, &params, validate).await
 }
 
@@ -99,29 +114,30 @@ impl Holders<'_> {
         &self,
         local: Option<impl Future<Output = Result<Enrolled, Fault>>>,
         params: &P,
-        validate: impl Fn(Enrolled) -> Result<T, String>,
-    ) -> Result<T, String> {
+        validate: impl Fn(Enrolled) -> Result<T, TrustCallError>,
+    ) -> Result<T, TrustCallError> {
         let mut reasons = Vec::new();
         if let Some(local) = local {
             let response = timeout(RENEW_TIMEOUT, local).await.map_or_else(
                 |_| Err(format!("the local CA: no response within {RENEW_TIMEOUT:?}; check its disk")),
                 |response| response.map_err(|fault| fault.to_string()),
             );
-            match response.and_then(&validate) {
+            match response.map_err(TrustCallError::Failed).and_then(&validate) {
                 Ok(issued) => return Ok(issued),
-                Err(reason) => reasons.push(reason),
+                Err(reason) => reasons.push(reason.to_string()),
             }
         }
         for ca_host in self.holders {
             let response = timeout(RENEW_TIMEOUT, self.call_with_retry(*ca_host, params)).await;
-            let response = response
-                .unwrap_or_else(|_| Err(format!("{}: no response within {RENEW_TIMEOUT:?}", ca_host.node)));
+            let response = response.unwrap_or_else(|_| {
+                Err(TrustCallError::Failed(format!("{}: no response within {RENEW_TIMEOUT:?}", ca_host.node)))
+            });
             match response.and_then(&validate) {
                 Ok(issued) => return Ok(issued),
-                Err(reason) => reasons.push(reason),
+                Err(reason) => reasons.push(reason.to_string()),
             }
         }
-        Err(reasons.join("; "))
+        Err(TrustCallError::Failed(reasons.join("; ")))
     }
 
     /// Calls one CA host, and retries while it is busy.
@@ -129,12 +145,14 @@ impl Holders<'_> {
         &self,
         ca_host: Destination,
         params: &P,
-    ) -> Result<Enrolled, String> {
+    ) -> Result<Enrolled, TrustCallError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             match self.mesh.call(ca_host, Outbound::new(self.method, params.clone())).await {
-                Ok(reply) => return decode_part(&reply.result).map_err(|fault| fault.message),
+                Ok(reply) => {
+                    return decode_part(&reply.result).map_err(|fault| TrustCallError::Failed(fault.message));
+                }
                 Err(CallFailure::Fault { fault, .. })
                     if fault.code == FaultCode::Busy && attempts < ATTEMPTS_MAX =>
                 {
@@ -143,7 +161,7 @@ impl Holders<'_> {
                     );
                     sleep(delay.mul_f64(1.0 + RETRY_JITTER * rand::random::<f64>())).await;
                 }
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(TrustCallError::Failed(error.to_string())),
             }
         }
     }

@@ -145,7 +145,7 @@ impl Constraints {
             None => None,
         };
         let make = || guarded(|| parser_factory(Vocabulary::new(&self.tokenizer, &self.end_tokens)?));
-        let factory = self.factory.get_or_init(|| make().unwrap_or_else(Err));
+        let factory = self.factory.get_or_init(|| make().unwrap_or_else(|why| Err(why.to_string())));
         let factory = factory
             .as_ref()
             .map_err(|reason| invalid(format!("this model does not support structured output: {reason}")))?;
@@ -160,7 +160,7 @@ impl Constraints {
                 thread.join().unwrap_or_else(|panic| resume_unwind(panic))
             })
         });
-        let constraint = constraint.unwrap_or_else(|panic| Err(unusable_schema(&panic)))?;
+        let constraint = constraint.unwrap_or_else(|panic| Err(unusable_schema(&panic.to_string())))?;
         Ok(Constraint { _memory: permit, ..constraint })
     }
 

@@ -8,10 +8,11 @@ use serde_json::{Value, value::RawValue};
 
 use crate::{
     constraint::ResponseFormat,
-    request::{ChatMessage, Ending, Prompt, TemplateOptions},
+    request::{ChatMessage, Ending, Prompt, TemplateOptions, invalid},
     sampling::Penalties,
     tools::{ToolChoice, name_results},
 };
+use lineside_wire::Fault;
 use message::{Message, non_empty};
 
 /// The variable by which most chat templates switch reasoning.
@@ -108,11 +109,11 @@ enum Given {
 
 /// # Errors
 /// The document is invalid. The message is for the caller.
-pub(super) fn read(document: &[u8]) -> Result<Document, String> {
-    let fields: Fields = serde_json::from_slice(document).map_err(|error| error.to_string())?;
+pub(super) fn read(document: &[u8]) -> Result<Document, Fault> {
+    let fields: Fields = serde_json::from_slice(document).map_err(|error| invalid(error.to_string()))?;
     let may_drop = |part: &str| fields.may_drop.iter().flatten().any(|allowed| allowed == part);
     let mut options = Options {
-        penalties: serde_json::from_slice(document).map_err(|error| error.to_string())?,
+        penalties: serde_json::from_slice(document).map_err(|error| invalid(error.to_string()))?,
         ending: None,
         is_one_call: fields.parallel_tool_calls == Some(false),
         separates_reasoning: fields.reasoning_format.as_deref() == Some("separate"),
@@ -132,8 +133,10 @@ pub(super) fn read(document: &[u8]) -> Result<Document, String> {
             }
             Prompt::Chat { messages, tools: non_empty(fields.tools), template_options }
         }
-        (Some(_), Some(_)) => return Err("it has both a prompt and messages: send only one".to_owned()),
-        (None, None) => return Err("it has neither a prompt nor messages".to_owned()),
+        (Some(_), Some(_)) => {
+            return Err(invalid("it has both a prompt and messages: send only one"));
+        }
+        (None, None) => return Err(invalid("it has neither a prompt nor messages")),
     };
     Ok(Document {
         prompt,
@@ -147,15 +150,14 @@ fn ending(
     continue_final_message: Option<bool>,
     add_generation_prompt: Option<bool>,
     messages: &[ChatMessage],
-) -> Result<Option<Ending>, String> {
+) -> Result<Option<Ending>, Fault> {
     match (continue_final_message, add_generation_prompt) {
         (Some(true), Some(true)) => {
-            Err("continue_final_message and add_generation_prompt are both true: set only one".to_owned())
+            Err(invalid("continue_final_message and add_generation_prompt are both true: set only one"))
         }
-        (Some(true), _) if messages.last().is_some_and(|last| last.tool_calls.is_some()) => {
-            Err("continue_final_message cannot continue a message with tool calls: send their results"
-                .to_owned())
-        }
+        (Some(true), _) if messages.last().is_some_and(|last| last.tool_calls.is_some()) => Err(invalid(
+            "continue_final_message cannot continue a message with tool calls: send their results",
+        )),
         (Some(true), _) => Ok(Some(Ending::ContinueFinalMessage)),
         (_, Some(false)) => Ok(Some(Ending::Bare)),
         (None, None) => Ok(None),
@@ -174,7 +176,7 @@ fn set_effort(options: &mut TemplateOptions, effort: String) {
 }
 
 impl Format {
-    fn read(self) -> Result<ResponseFormat, String> {
+    fn read(self) -> Result<ResponseFormat, Fault> {
         match (self.kind.as_str(), self.json_schema.and_then(|named| named.schema).or(self.schema)) {
             ("text", _) => Ok(ResponseFormat::Text),
             ("json_object" | "json_schema", Some(schema)) => Ok(ResponseFormat::Schema(schema)),
@@ -183,15 +185,15 @@ impl Format {
                 .choices
                 .filter(|texts| !texts.is_empty() && !texts.iter().any(String::is_empty))
                 .map(ResponseFormat::Choice)
-                .ok_or_else(|| "a choice needs at least one text, and none may be empty".to_owned()),
+                .ok_or_else(|| invalid("a choice needs at least one text, and none may be empty")),
             ("json_schema", None) => {
-                Err("response_format has no schema: put it in json_schema.schema".to_owned())
+                Err(invalid("response_format has no schema: put it in json_schema.schema"))
             }
             (kind, _) => {
                 let kind: String = kind.chars().take(64).collect();
-                Err(format!(
+                Err(invalid(format!(
                     "response_format {kind:?} is not supported: it must be text, json_object or json_schema"
-                ))
+                )))
             }
         }
     }
@@ -257,17 +259,17 @@ mod tests {
     #[test]
     fn an_invalid_document_is_rejected_with_a_reason() {
         let error_for = |document: &str| read(document.as_bytes()).unwrap_err();
-        assert!(error_for("{}").contains("neither"));
-        assert!(error_for(r#"{"prompt": "x", "messages": []}"#).contains("only one"));
+        assert!(error_for("{}").message.contains("neither"));
+        assert!(error_for(r#"{"prompt": "x", "messages": []}"#).message.contains("only one"));
         let image = r#"{"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}"#;
-        assert!(error_for(image).contains("not text"));
-        assert!(error_for("[").contains("EOF"));
+        assert!(error_for(image).message.contains("not text"));
+        assert!(error_for("[").message.contains("EOF"));
         for (more, expected) in [
             (r#""response_format": {"type": "grammar"}"#, "\"grammar\" is not supported"),
             (r#""response_format": {"type": "json_schema"}"#, "json_schema.schema"),
             (r#""tool_choice": "sometimes""#, "tool_choice must be"),
         ] {
-            assert!(error_for(&format!(r#"{{"prompt": "x", {more}}}"#)).contains(expected), "{more}");
+            assert!(error_for(&format!(r#"{{"prompt": "x", {more}}}"#)).message.contains(expected), "{more}");
         }
     }
 }

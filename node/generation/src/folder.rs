@@ -33,7 +33,7 @@ impl ModelFolder {
         }
         let path = folder.join(TOKENIZER);
         let tokenizer = TextTokenizer::new(read_text(&path, TOKENIZER_BYTES_MAX)?.as_bytes())
-            .map_err(|reason| FolderError::Unreadable { path, reason })?;
+            .map_err(|reason| FolderError::Unreadable { path, reason: reason.to_string() })?;
         let config: TokenizerConfig = optional(&folder.join(TOKENIZER_CONFIG))?.unwrap_or_default();
         let special_tokens = config.special_tokens();
         // A chat model ends a response with a different token than its base model, from which its settings may come.

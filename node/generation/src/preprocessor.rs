@@ -228,7 +228,9 @@ impl Preprocessor {
     /// Takes the prompt out of a request, with the options that belong to it.
     fn document(&self, request: &mut GenerateRequest) -> Result<Document, Fault> {
         let mut document = match take(&mut request.prompt) {
-            Prompt::Document(document) => document::read(&document).map_err(|error| unreadable(&error))?,
+            Prompt::Document(document) => {
+                document::read(&document).map_err(|error| unreadable(&error.message))?
+            }
             prompt => Document {
                 prompt,
                 response_format: take(&mut request.response_format),

@@ -78,7 +78,7 @@ impl Rules {
             is_optional,
         });
         let format = if is_forced { &ResponseFormat::Text } else { response_format };
-        let grammar = grammar(format, calls).map_err(invalid)?;
+        let grammar = grammar(format, calls)?;
         let tool_calls = syntax.filter(|_| tells_tool_calls && !tools.is_empty()).map(|syntax| {
             let parser = ToolCallParser::new(syntax, markers.clone(), &tools);
             if options.is_one_call { parser.at_most_one() } else { parser }

@@ -12,7 +12,7 @@ mod python;
 
 use std::{borrow::Cow, io};
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use lineside_node_runtime::backend::guarded;
 use minijinja::{
     Environment, Error, ErrorKind, UndefinedBehavior, Value, syntax::SyntaxConfig, value::Serde,
@@ -118,7 +118,7 @@ pub(crate) enum TemplateError {
 impl ChatTemplate {
     /// # Errors
     /// The template is not valid Jinja. The message gives the location and the reason.
-    pub(crate) fn new(source: &str, special_tokens: SpecialTokens) -> Result<Self, String> {
+    pub(crate) fn new(source: &str, special_tokens: SpecialTokens) -> Result<Self, LoadError> {
         let mut template = Self { default: Variant::new(source)?, tool_use: None, special_tokens };
         let (options, ending) = (&TemplateOptions::new(), Ending::GenerationPrompt);
         template.default.tools = ToolSupport::probe(source, |messages, tools| {
@@ -131,7 +131,7 @@ impl ChatTemplate {
     ///
     /// # Errors
     /// Same as [`Self::new`].
-    pub(crate) fn set_tool_use(&mut self, source: &str) -> Result<(), String> {
+    pub(crate) fn set_tool_use(&mut self, source: &str) -> Result<(), LoadError> {
         self.tool_use = Some(Self::new(source, self.special_tokens.clone())?.default);
         Ok(())
     }
@@ -184,7 +184,7 @@ impl ChatTemplate {
         let template = variant.environment.get_template(NAME).map_err(|error| failed(&with_line(&error)))?;
         let mut output = BoundedOutput::new(is_cancelled);
         guarded(|| template.render_captured_to(context, &mut output).map(drop))
-            .map_err(|panic| failed(&panic))?
+            .map_err(|panic| failed(&panic.to_string()))?
             .map_err(|error| known_cause(&error).unwrap_or_else(|| failed(&with_line(&error))))?;
         let prompt = output.into_string();
         match chat.messages.last().filter(|_| is_continued) {
@@ -199,10 +199,10 @@ impl ChatTemplate {
 }
 
 impl Variant {
-    fn new(source: &str) -> Result<Self, String> {
+    fn new(source: &str) -> Result<Self, LoadError> {
         let mut environment = Environment::new();
         let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).build();
-        environment.set_syntax(syntax.map_err(|error| error.to_string())?);
+        environment.set_syntax(syntax.map_err(LoadError::files)?);
         environment.set_undefined_behavior(UndefinedBehavior::Lenient);
         environment.set_fuel(Some(FUEL_MAX));
         environment.set_unknown_method_callback(methods::call);
@@ -213,7 +213,7 @@ impl Variant {
         let normalized = source.replace("\r\n", "\n").replace('\r', "\n");
         environment
             .add_template_owned(NAME, without_generation(&normalized))
-            .map_err(|error| clipped(&with_line(&error), MESSAGE_CHARS_MAX))?;
+            .map_err(|error| LoadError::Files(clipped(&with_line(&error), MESSAGE_CHARS_MAX)))?;
         Ok(Self {
             environment,
             has_developer: source.contains("developer"),
@@ -229,7 +229,11 @@ impl Variant {
             role => role,
         };
         let tool_calls = message.tool_calls.as_deref().map(|json| for_template(json, self.tools.syntax));
-        let tool_calls = tool_calls.transpose()?.flatten().map(|calls| Value::from(Serde(&calls)));
+        let tool_calls = tool_calls
+            .transpose()
+            .map_err(|error| error.message)?
+            .flatten()
+            .map(|calls| Value::from(Serde(&calls)));
         let reasoning = message.reasoning.as_deref();
         let is_rejected =
             self.rejects_thinking_with_content && tool_calls.is_some() && !message.content.is_empty();

@@ -1,7 +1,7 @@
 //! Tokenization, and incremental detokenization.
 
-use lineside_node_repository::clipped;
-use lineside_node_runtime::backend::guarded;
+use lineside_node_repository::{LoadError, clipped};
+use lineside_node_runtime::backend::{Panic, guarded};
 use serde_json::Value;
 use tokenizers::Tokenizer;
 
@@ -41,7 +41,7 @@ impl TextTokenizer {
     ///
     /// # Errors
     /// The library's error message.
-    pub(crate) fn new(file: &[u8]) -> Result<Self, String> {
+    pub(crate) fn new(file: &[u8]) -> Result<Self, LoadError> {
         let open = || {
             let mut tokenizer = Tokenizer::from_bytes(file)?;
             // The file's truncation and padding settings are for training.
@@ -50,7 +50,7 @@ impl TextTokenizer {
             let encoding = ByteEncoding::of(&tokenizer);
             Ok(Self { tokenizer, encoding })
         };
-        flatten_error(guarded(open))
+        flatten_error(guarded(open)).map_err(LoadError::Files)
     }
 
     /// Tokenises a text. `add_special_tokens` adds the tokens that the model expects around it, which a chat template
@@ -215,11 +215,11 @@ fn byte_of(character: char) -> Option<u8> {
     }
 }
 
-fn flatten_error<T>(outcome: Result<tokenizers::Result<T>, String>) -> Result<T, String> {
+fn flatten_error<T>(outcome: Result<tokenizers::Result<T>, Panic>) -> Result<T, String> {
     let message = match outcome {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(error)) => error.to_string(),
-        Err(panic) => panic,
+        Err(Panic(message)) => message,
     };
     Err(clipped(&message, MESSAGE_CHARS_MAX))
 }

@@ -16,6 +16,7 @@ use std::{
 };
 
 use crate::{
+    LoadError,
     foreign::{Foreign, is_gguf, is_model},
     language_model::{graph_in, language_model_error},
     layout::{CONFIG, MODEL_FILE, SETTINGS_FILES, onnx_name_in, sole_gguf_in},
@@ -48,7 +49,7 @@ impl Export {
     ///
     /// # Errors
     /// The folder has several graphs and none is `model.onnx`, or the model was never exported to ONNX.
-    pub(crate) fn find(folder: &Path, shown: &Path) -> Result<Option<Self>, String> {
+    pub(crate) fn find(folder: &Path, shown: &Path) -> Result<Option<Self>, LoadError> {
         if graph_in(folder).is_some()
             || sole_gguf_in(folder).is_some()
             || language_model_error(folder).is_some()
@@ -64,19 +65,21 @@ impl Export {
                 let others = graphs.iter().filter(|other| *other != graph).cloned().collect();
                 Ok(Some(Self { graph: graph.clone(), others, has_config }))
             }
-            (None, []) if has_config && names(folder).iter().any(|name| is_checkpoint(name)) => Err(format!(
-                "{shown} has PyTorch weights and no ONNX file: export it with `optimum-cli export onnx --model \
+            (None, []) if has_config && names(folder).iter().any(|name| is_checkpoint(name)) => {
+                Err(LoadError::Files(format!(
+                    "{shown} has PyTorch weights and no ONNX file: export it with `optimum-cli export onnx --model \
                  {shown} --task TASK NEW-FOLDER`, where TASK is one like image-classification or feature-extraction"
-            )),
+                )))
+            }
             (None, []) => Ok(None),
-            (None, _) => Err(format!("{shown} {}", ambiguity(&graphs))),
+            (None, _) => Err(LoadError::Files(format!("{shown} {}", ambiguity(&graphs)))),
         }
     }
 
     /// Like [`Self::find`], for the version at `version_path` in a repository. Also returns `None` for a numbered
     /// directory with `model.onnx`: all of its files belong to the model, because its stored hashes and signatures
     /// cover them all.
-    pub(crate) fn of_version(root: &Path, version_path: &Path) -> Result<Option<Self>, String> {
+    pub(crate) fn of_version(root: &Path, version_path: &Path) -> Result<Option<Self>, LoadError> {
         let folder = root.join(version_path);
         let is_numbered = version_path.components().count() > 1;
         if !folder.is_dir()

@@ -13,7 +13,7 @@ use lineside_wire::{ModelName, ModelVersion};
 use toml::de::DeTable;
 
 use crate::{
-    Stamps,
+    LoadError, Stamps,
     export::{Export, names},
     foreign::{ends_with, is_model, is_wasm},
     language_model::graph_in,
@@ -64,10 +64,13 @@ pub struct PipelineNeeds {
 
 impl PipelineNeeds {
     /// Reads a pipeline's file with the parser that a load uses.
-    pub(crate) fn read(root: &Path, file: &Path, schema: TaskSchema) -> Result<Self, String> {
+    pub(crate) fn read(root: &Path, file: &Path, schema: TaskSchema) -> Result<Self, LoadError> {
         let (_, settings) = Source::read(root, file, schema)?;
         if settings.steps.is_none() {
-            return Err(format!("{} has no [[steps]], so it is not a pipeline", file.display()));
+            return Err(LoadError::Files(format!(
+                "{} has no [[steps]], so it is not a pipeline",
+                file.display()
+            )));
         }
         Ok(Self { models: settings.step_models() })
     }

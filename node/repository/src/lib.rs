@@ -51,6 +51,7 @@ pub mod language_model;
 mod layout;
 mod listing;
 pub mod load_check;
+mod load_error;
 mod local;
 pub mod normalisation;
 pub mod open_files;
@@ -71,6 +72,7 @@ pub use listing::{
     names, read,
     rejected_entry::RejectedEntry,
 };
+pub use load_error::{LoadError, RowDependence};
 pub use local::{LocalVersion, place_of, received_path, received_steps};
 pub use replicas::{ClusterModels, Replica, VersionFiles, WithheldVersion};
 pub use signature::Signature;

@@ -16,6 +16,7 @@ use std::{
 use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{
+    LoadError,
     export::Export,
     foreign::{Foreign, is_gguf, is_model, is_wasm},
     format::{GOLDEN, has_model_file, is_pipeline, wasm_module_in},
@@ -51,7 +52,7 @@ pub fn read(repository: &Path, known: &BTreeSet<ModelName>, schema: TaskSchema) 
     for file in settings {
         match name_of(&file.with_extension("")) {
             Ok(name) => scan.add_pipeline(&name),
-            Err(reason) if is_pipeline(&scan.root, &file) => scan.reject(file, reason),
+            Err(reason) if is_pipeline(&scan.root, &file) => scan.reject(file, reason.to_string()),
             Err(_) => {}
         }
     }
@@ -196,7 +197,7 @@ impl Scan {
             // Beside a model of the same name, the GGUF file is that model's source.
             Ok(name) if is_gguf(&path) && self.has_version_1(&name) => {}
             Ok(name) => self.add(&name, ModelVersion::ONLY, Ok(path)),
-            Err(reason) => self.reject(path, reason),
+            Err(reason) => self.reject(path, reason.to_string()),
         }
     }
 
@@ -239,14 +240,14 @@ impl Scan {
                 let version_path = sole_gguf_in(&self.root.join(path)).map(|_| path.to_owned());
                 let settings = settings_place(&self.root, &name);
                 let version_path =
-                    version_path.ok_or_else(|| self.with_settings_error(path, &settings, reason));
-                return self.add(&name, ModelVersion::ONLY, version_path);
+                    version_path.ok_or_else(|| self.with_settings_error(path, &settings, reason.to_string()));
+                return self.add(&name, ModelVersion::ONLY, version_path.map_err(LoadError::Files));
             }
             (Err(reason), Ok(Directories { versions, .. })) => {
                 let first = versions.into_values().next().unwrap_or_default();
-                return self.reject(path.join(first).components().collect(), reason);
+                return self.reject(path.join(first).components().collect(), reason.to_string());
             }
-            (Err(reason), Err(_)) => return self.reject(path.to_owned(), reason),
+            (Err(reason), Err(_)) => return self.reject(path.to_owned(), reason.to_string()),
         };
         for (version, directory) in listed.versions {
             self.add(&name, version, Ok(path.join(directory)));
@@ -263,7 +264,7 @@ impl Scan {
         versions.is_some_and(|versions| versions.get(&ModelVersion::ONLY).is_some_and(Result::is_ok))
     }
 
-    fn add(&mut self, name: &ModelName, version: ModelVersion, version_path: Result<PathBuf, String>) {
+    fn add(&mut self, name: &ModelName, version: ModelVersion, version_path: Result<PathBuf, LoadError>) {
         let found: &mut ModelListing = self.models.entry(name.clone()).or_default();
         let Some(Ok(existing)) = found.versions.get(&version) else {
             found.versions.insert(version, version_path);
@@ -294,11 +295,12 @@ struct Directories {
 }
 
 impl Directories {
-    fn read(root: &Path, path: &Path) -> Result<Self, String> {
-        let unreadable = |error: io::Error| format!("{} cannot be read: {error}", path.display());
+    fn read(root: &Path, path: &Path) -> Result<Self, LoadError> {
+        let unreadable =
+            |error: io::Error| LoadError::Files(format!("{} cannot be read: {error}", path.display()));
         let at = root.join(path);
         if !fs::canonicalize(&at).map_err(unreadable)?.starts_with(root) {
-            return Err(LINK_OUTSIDE.to_owned());
+            return Err(LoadError::Files(LINK_OUTSIDE.to_owned()));
         }
         let mut found = Self::default();
         for entry in fs::read_dir(&at).map_err(unreadable)? {
@@ -312,7 +314,7 @@ impl Directories {
         if found.versions.is_empty()
             && let Some(defect) = language_model_error(&at)
         {
-            return Err(defect.to_string());
+            return Err(LoadError::Files(defect.to_string()));
         }
         // A numeric name denotes a version, and `NAME.onnx` is version 1 whatever `NAME/` holds.
         let is_file = |ending: &str| root.join(format!("{}.{ending}", path.display())).is_file();
@@ -328,16 +330,16 @@ impl Directories {
             let hint = describe_contents(&at).map(|hint| format!("; {hint}")).unwrap_or_default();
             // A model is rarely named by a number, so the repository's root is probably one model's directory.
             if version_of(&path.to_string()).is_ok() {
-                return Err(format!(
+                return Err(LoadError::Files(format!(
                     "{} looks like the directory of one model, with {} as a version: use its parent directory as \
                      the repository",
                     root.display(),
                     path
-                ));
+                )));
             }
-            return Err(format!(
+            return Err(LoadError::Files(format!(
                 "{path} has no directory per version: put the model at {path}/1/{MODEL_FILE}{hint}"
-            ));
+            )));
         }
         Ok(found)
     }
@@ -345,7 +347,7 @@ impl Directories {
     fn add(&mut self, name: OsString) {
         match version_of(&name.to_string_lossy()) {
             Ok(version) => self.add_version(version, name),
-            Err(reason) => drop(self.others.insert(name, reason)),
+            Err(reason) => drop(self.others.insert(name, reason.to_string())),
         }
         if self.versions.len() > LISTED_VERSIONS_MAX {
             self.versions.pop_first();
@@ -373,24 +375,26 @@ impl Directories {
 
 /// Parses the name of a version's directory. Leading zeros are allowed, because they keep an alphabetical listing in
 /// order.
-fn version_of(name: &str) -> Result<ModelVersion, String> {
+fn version_of(name: &str) -> Result<ModelVersion, LoadError> {
     let digits = name.trim_start_matches('0');
     let number = if digits.is_empty() && !name.is_empty() { "0" } else { digits };
     number.parse().map_err(|_| {
         let digits: String = name.chars().filter(char::is_ascii_digit).take(9).collect();
         let example = if digits.is_empty() { "1" } else { &digits };
-        format!(
+        LoadError::Files(format!(
             "{name:?} is not a model version, which is a whole number: rename the directory, for example to \
             {example}"
-        )
+        ))
     })
 }
 
-fn name_of(path: &Path) -> Result<ModelName, String> {
+fn name_of(path: &Path) -> Result<ModelName, LoadError> {
     let name = path.to_string_lossy();
-    name.parse().map_err(|error| match RejectedEntry::name_for(&name) {
-        Some(legal) => format!("{error}; rename it, for example to {legal}"),
-        None => format!("{error}; rename it"),
+    name.parse().map_err(|error| {
+        LoadError::Files(match RejectedEntry::name_for(&name) {
+            Some(legal) => format!("{error}; rename it, for example to {legal}"),
+            None => format!("{error}; rename it"),
+        })
     })
 }
 

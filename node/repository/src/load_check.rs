@@ -18,12 +18,12 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use lineside_wire::ModelName;
 use parking_lot::Mutex;
 
-use crate::{VersionFiles, layout::VersionId, listing::contents::Scan};
+use crate::{LoadError, VersionFiles, layout::VersionId, listing::contents::Scan};
 
 /// An upper bound on the resolution of file timestamps.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
-type Check = dyn Fn(&ModelName, &BTreeMap<String, PathBuf>) -> Result<(), String> + Send + Sync;
+type Check = dyn Fn(&ModelName, &BTreeMap<String, PathBuf>) -> Result<(), LoadError> + Send + Sync;
 
 /// Decides whether a version's files may be loaded. Its error addresses the user who supplied them.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl LoadCheck {
     /// Calls `check` before each load, with the model's name and all files of the version by their manifest paths. It
     /// may take as long as reading the files does.
     pub fn new(
-        check: impl Fn(&ModelName, &BTreeMap<String, PathBuf>) -> Result<(), String> + Send + Sync + 'static,
+        check: impl Fn(&ModelName, &BTreeMap<String, PathBuf>) -> Result<(), LoadError> + Send + Sync + 'static,
     ) -> Self {
         // One pending signal is enough: its receiver rechecks everything that was rejected.
         let (repeat, repeats) = bounded(1);
@@ -57,7 +57,7 @@ impl LoadCheck {
     ///
     /// # Errors
     /// The version must not be loaded.
-    pub fn of(&self, scan: &Scan, id: &VersionId) -> Result<CheckedFiles, String> {
+    pub fn of(&self, scan: &Scan, id: &VersionId) -> Result<CheckedFiles, LoadError> {
         let location = VersionLocation { scan: scan.only(id), id: id.clone() };
         let snapshot = location.run_check(self)?;
         Ok(CheckedFiles(Arc::new(CheckState {
@@ -115,7 +115,7 @@ impl OpenAttempt {
     ///
     /// # Errors
     /// The changed files fail the check.
-    pub fn is_as_checked(&self) -> Result<bool, String> {
+    pub fn is_as_checked(&self) -> Result<bool, LoadError> {
         let CheckState { check, location, snapshot } = &*self.files.0;
         let mut last = snapshot.lock();
         let (generation, snapshot) = &mut *last;
@@ -131,14 +131,10 @@ impl OpenAttempt {
     ///
     /// # Errors
     /// The opened files must not be used.
-    pub fn confirm(&self) -> Result<(), String> {
-        if self.is_as_checked()? { Ok(()) } else { Err(CHANGED.to_owned()) }
+    pub fn confirm(&self) -> Result<(), LoadError> {
+        if self.is_as_checked()? { Ok(()) } else { Err(LoadError::Changed) }
     }
 }
-
-/// The error for files that changed between their check and their use.
-pub const CHANGED: &str =
-    "its files were changed while they were loaded: they are loaded again once they stop changing";
 
 impl fmt::Debug for CheckedFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -163,15 +159,17 @@ struct VersionLocation {
 
 impl VersionLocation {
     /// Lists the version's current files.
-    fn list(&self) -> Result<VersionFiles, String> {
+    fn list(&self) -> Result<VersionFiles, LoadError> {
         let mut scan = self.scan.clone();
         scan.look_at(&self.id.name, [self.id.version]);
         let files = scan.version_files(&self.id);
-        files.ok_or_else(|| "one of its files is outside the repository, and cannot be checked".to_owned())
+        files.ok_or_else(|| {
+            LoadError::Files("one of its files is outside the repository, and cannot be checked".to_owned())
+        })
     }
 
     /// Runs the check. The snapshot is taken first, so that any change during the check invalidates it.
-    fn run_check(&self, check: &LoadCheck) -> Result<CheckSnapshot, String> {
+    fn run_check(&self, check: &LoadCheck) -> Result<CheckSnapshot, LoadError> {
         let listed = self.list()?;
         let files = listed.with_weights();
         let fingerprints = fingerprints(files.values());
@@ -255,7 +253,11 @@ mod tests {
         fs::write(&file, "signed").unwrap();
         let check = LoadCheck::new(|_, files| {
             let text = fs::read_to_string(&files["version/model.onnx"]).unwrap();
-            if text.starts_with("signed") { Ok(()) } else { Err("nobody has signed it".to_owned()) }
+            if text.starts_with("signed") {
+                Ok(())
+            } else {
+                Err(LoadError::Rejected("nobody has signed it".to_owned()))
+            }
         });
         let id = VersionId { name: "press".parse().unwrap(), version: ModelVersion::ONLY };
         let files = check.of(&read(repository.path(), &BTreeSet::new(), &[]).unwrap(), &id).unwrap();

@@ -9,6 +9,7 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
+use crate::LoadError;
 use crate::{
     ModelFormat, PipelineNeeds,
     layout::{GGUF_FILE, MODEL_FILE, SETTINGS_FILES, VersionId, WASM_FILE},
@@ -83,8 +84,9 @@ impl LocalVersion {
     ///
     /// # Errors
     /// The path holds no usable model. The message says why.
-    pub fn find(path: &Path, schema: TaskSchema) -> Result<Self, String> {
-        let unreadable = |error: std::io::Error| format!("{} cannot be read: {error}", path.display());
+    pub fn find(path: &Path, schema: TaskSchema) -> Result<Self, LoadError> {
+        let unreadable =
+            |error: std::io::Error| LoadError::Files(format!("{} cannot be read: {error}", path.display()));
         let real = fs::canonicalize(path).map_err(unreadable)?;
         if real.is_dir() {
             return Self::of_directory(&real, schema);
@@ -141,12 +143,14 @@ impl LocalVersion {
     }
 
     /// `weld.toml`, `weld/model.toml` or `weld/2/model.toml`.
-    fn of_pipeline(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+    fn of_pipeline(path: &Path, schema: TaskSchema) -> Result<Self, LoadError> {
         let directory = path.parent().unwrap_or(path);
         let (root, name) = if path.ends_with(SETTINGS_FILES[0]) {
             if has_model_file(directory) {
                 let directory = directory.display();
-                return Err(format!("these are the settings of the model beside them: name {directory}"));
+                return Err(LoadError::Files(format!(
+                    "these are the settings of the model beside them: name {directory}"
+                )));
             }
             let above = directory.parent().unwrap_or(directory);
             let is_version =
@@ -158,12 +162,13 @@ impl LocalVersion {
         let file = path.trim_prefix(root);
         PipelineNeeds::read(root, file, schema)?;
         let files = shared_files(root, file, &pipeline_stamps(root, file));
-        let files =
-            files.ok_or_else(|| "one of its files is a link to another directory: copy it".to_owned())?;
+        let files = files.ok_or_else(|| {
+            LoadError::Files("one of its files is a link to another directory: copy it".to_owned())
+        })?;
         Ok(Self { name, files })
     }
 
-    fn of_file(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+    fn of_file(path: &Path, schema: TaskSchema) -> Result<Self, LoadError> {
         let is_of_a_version = [MODEL_FILE, GGUF_FILE, WASM_FILE].iter().any(|name| path.ends_with(name));
         if let Some(version) =
             path.parent().filter(|_| is_of_a_version).and_then(|version| Self::of_version(version, schema))
@@ -180,7 +185,7 @@ impl LocalVersion {
         } else {
             analyze(path, &ModelLimits::default()).map(|(scanned, _)| scanned)
         };
-        let scanned = scanned.map_err(|error| error.to_string())?;
+        let scanned = scanned.map_err(LoadError::files)?;
         let model_file = match ModelFormat::of(path) {
             _ if is_language_model => format!("version/{GGUF_FILE}"),
             ModelFormat::Wasm => format!("version/{WASM_FILE}"),
@@ -221,7 +226,7 @@ impl LocalVersion {
         Some(Self { name: Some(name), files })
     }
 
-    fn of_directory(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+    fn of_directory(path: &Path, schema: TaskSchema) -> Result<Self, LoadError> {
         if let Some(version) = Self::of_version(path, schema) {
             return Ok(version);
         }
@@ -235,7 +240,7 @@ impl LocalVersion {
         add(&mut files, path, Path::new(""), &|file| {
             export.as_ref().is_none_or(|export| export.includes(file))
         })
-        .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+        .map_err(|error| LoadError::Files(format!("{} cannot be read: {error}", path.display())))?;
         for beside in SETTINGS_FILES {
             if let Some(file) = files.remove(&format!("version/{beside}")) {
                 files.insert(beside.to_owned(), file);
@@ -253,18 +258,18 @@ impl LocalVersion {
             }
             let [model] = &models[..] else {
                 if let Some(defect) = language_model_error(path) {
-                    return Err(defect.to_string());
+                    return Err(LoadError::Files(defect.to_string()));
                 }
                 let found = models.len();
                 // This includes Triton's file, whose error explains how to convert an ensemble.
                 if found == 0 && SETTINGS_FILES.iter().any(|name| files.contains_key(*name)) {
                     return Self::of_pipeline(&path.join(SETTINGS_FILES[0]), schema);
                 }
-                return Err(format!(
+                return Err(LoadError::Files(format!(
                     "{} holds {found} models, but one is expected: name its file, or the directory that holds \
                      {MODEL_FILE}",
                     path.display()
-                ));
+                )));
             };
             if !is_gguf(model) {
                 let file = files.remove(model).unwrap_or_default();
@@ -280,7 +285,7 @@ impl LocalVersion {
 ///
 /// # Errors
 /// The file is not a model. The message says what it is, and what is expected.
-pub fn received_path(head: &[u8]) -> Result<String, String> {
+pub fn received_path(head: &[u8]) -> Result<String, LoadError> {
     if head.starts_with(WASM_MAGIC) {
         return Ok(format!("version/{WASM_FILE}"));
     }
@@ -288,8 +293,8 @@ pub fn received_path(head: &[u8]) -> Result<String, String> {
     let is_onnx = matches!(head, [8, 1..=64, ..]);
     match Foreign::by_bytes(head).filter(|_| !is_onnx) {
         Some(Foreign::Gguf) => Ok(format!("version/{GGUF_FILE}")),
-        Some(kind) => Err(format!("{EXPECTED}, and this is {kind}")),
-        None if head.is_empty() => Err(format!("{EXPECTED}, but the file is empty")),
+        Some(kind) => Err(LoadError::Files(format!("{EXPECTED}, and this is {kind}"))),
+        None if head.is_empty() => Err(LoadError::Files(format!("{EXPECTED}, but the file is empty"))),
         None if is_text(head) => Ok(SHARED_PIPELINE.to_owned()),
         None => Ok(format!("version/{MODEL_FILE}")),
     }
@@ -300,13 +305,13 @@ pub fn received_path(head: &[u8]) -> Result<String, String> {
 ///
 /// # Errors
 /// The file is text, but not a valid pipeline.
-pub fn received_steps(shared: &str, file: &Path) -> Result<Vec<ModelName>, String> {
+pub fn received_steps(shared: &str, file: &Path) -> Result<Vec<ModelName>, LoadError> {
     let (Some(directory), Some(name), SHARED_PIPELINE) = (file.parent(), file.file_name(), shared) else {
         return Ok(Vec::new());
     };
     let needs = PipelineNeeds::read(directory, Path::new(name), &[]).map_err(|error| {
-        let error = error.replacen(&*name.to_string_lossy(), SETTINGS_FILES[0], 1);
-        format!("{EXPECTED}, and this is text that is not a valid pipeline: {error}")
+        let error = error.to_string().replacen(&*name.to_string_lossy(), SETTINGS_FILES[0], 1);
+        LoadError::Files(format!("{EXPECTED}, and this is text that is not a valid pipeline: {error}"))
     })?;
     Ok(needs.models.into_iter().map(|(name, _)| name).collect())
 }
@@ -394,7 +399,7 @@ mod tests {
         assert_eq!(found(&root.path().join("export")), export);
         put(root.path(), "export/other.onnx");
         let error = LocalVersion::find(&root.path().join("export"), &[]).unwrap_err();
-        assert!(error.contains("holds 2 models"), "{error}");
+        assert!(error.to_string().contains("holds 2 models"), "{error}");
     }
 
     #[test]
@@ -437,7 +442,11 @@ mod tests {
             (b"", "the file is empty"),
         ] {
             let error = received_path(other).unwrap_err();
-            assert!(error.contains(words) && error.starts_with("an ONNX file is expected"), "{error}");
+            assert!(
+                error.to_string().contains(words)
+                    && error.to_string().starts_with("an ONNX file is expected"),
+                "{error}"
+            );
         }
     }
 }

@@ -12,6 +12,7 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
+use crate::LoadError;
 use crate::{
     LocalVersion, ModelFormat, Stamps,
     layout::{GGUF_FILE, Layout, MODEL_FILE, SETTINGS_FILES, VersionId, WASM_FILE, layout},
@@ -157,7 +158,7 @@ impl Scan {
                     found.versions.insert(*version, Ok(version_path));
                     self.copies.insert(id, copy);
                 }
-                Err(reason) => drop(found.versions.insert(*version, Err(reason))),
+                Err(reason) => drop(found.versions.insert(*version, Err(LoadError::Files(reason)))),
             }
         }
         self.take_policies();

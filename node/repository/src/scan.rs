@@ -35,7 +35,7 @@ pub use crate::graph::{
     outputs::{Classes, OutputFacts},
 };
 use crate::{
-    ModelFormat,
+    ModelFormat, RowDependence,
     digest::Sha256,
     foreign::{Foreign, HEAD_BYTES, is_gguf},
     gguf::{self, GgufFacts},
@@ -92,7 +92,7 @@ pub struct ScannedModel {
 #[non_exhaustive]
 pub struct GraphAnalysis {
     /// Whether each row of the outputs is proven to depend only on the same row of the inputs, or why it is not.
-    pub row_proof: Result<(), String>,
+    pub row_proof: Result<(), RowDependence>,
     /// The properties of each output, by name.
     pub outputs: BTreeMap<String, OutputFacts>,
     /// The categories that the encoders know, by the name of an input and the index of its column.
@@ -104,7 +104,7 @@ pub struct GraphAnalysis {
 impl Default for GraphAnalysis {
     fn default() -> Self {
         Self {
-            row_proof: Err("the graph was not analysed".to_owned()),
+            row_proof: Err(RowDependence::Graph("the graph was not analysed".to_owned())),
             outputs: BTreeMap::new(),
             categories: BTreeMap::new(),
             pixel_scale: None,

@@ -79,7 +79,7 @@ fn gguf_file_is_a_model_in_any_layout_if_it_is_the_only_one() {
         assert!(scan.version_files(&id).unwrap().files.contains_key(shared), "{name}");
     }
     let reason = scan.files(&id("two", 1)).unwrap_err();
-    assert!(reason.contains("found several GGUF files, but expected one"), "{reason}");
+    assert!(reason.to_string().contains("found several GGUF files, but expected one"), "{reason}");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn files_in_other_formats_are_reported_with_conversion_advice() {
     );
     let press = scan.files(&id("press", 1)).unwrap_err();
     assert!(
-        press.contains("put the model at press/1/model.onnx; found \"model.tflite\", which is"),
+        press.to_string().contains("put the model at press/1/model.onnx; found \"model.tflite\", which is"),
         "{press}"
     );
     assert!(scan.files(&id("saw", 1)).unwrap().model.ends_with("saw/1/best.onnx"));
@@ -186,10 +186,10 @@ fn empty_or_oversized_file_is_rejected() {
         fs::OpenOptions::new().write(true).open(repository.0.path().join("huge/1/model.onnx")).unwrap();
     huge.set_len(MODEL_BYTES_MAX + 1).unwrap();
     let scan = repository.scan();
-    assert!(scan.files(&id("empty", 1)).unwrap_err().contains("copy the model again"));
-    assert!(scan.files(&id("huge", 1)).unwrap_err().contains("at most"));
+    assert!(scan.files(&id("empty", 1)).unwrap_err().to_string().contains("copy the model again"));
+    assert!(scan.files(&id("huge", 1)).unwrap_err().to_string().contains("at most"));
     assert!(scan.files(&id("fits", 1)).is_ok());
-    assert!(scan.files(&id("fits", 2)).unwrap_err().contains("gone"));
+    assert!(scan.files(&id("fits", 2)).unwrap_err().to_string().contains("gone"));
 }
 
 #[test]
@@ -253,10 +253,10 @@ fn hidden_entries_are_skipped_and_links_must_stay_inside() {
     let mut loaded = versions(&scan);
     loaded.retain(|id| scan.files(id).is_ok());
     assert_eq!(loaded, [id("again", 1), id("flat", 1), id("press", 1), id("weld", 1)]);
-    assert!(reason("stolen", 1).contains("out of the repository"));
-    assert!(reason("file", 1).contains("out of the repository"));
-    assert!(reason("hollow", 3).contains("no hollow/3/model.onnx"));
-    assert!(reason("dangling", 1).contains("there is no"));
+    assert!(reason("stolen", 1).to_string().contains("out of the repository"));
+    assert!(reason("file", 1).to_string().contains("out of the repository"));
+    assert!(reason("hollow", 3).to_string().contains("no hollow/3/model.onnx"));
+    assert!(reason("dangling", 1).to_string().contains("there is no"));
     assert!(read(&repository.path().join("nowhere"), &BTreeSet::new(), &[]).is_err());
 }
 
@@ -279,7 +279,7 @@ fn broken_language_model_folder_reports_its_own_error() {
             let repository = TestRepository::with(&[]);
             files.iter().for_each(|(name, text)| repository.put(&format!("{folder}/{name}"), text));
             let reason = repository.scan().files(&id("talk", 1)).unwrap_err();
-            assert!(reason.contains(expected), "{folder}: {reason}");
+            assert!(reason.to_string().contains(expected), "{folder}: {reason}");
         }
     }
 }

@@ -8,13 +8,13 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
+use crate::{LoadError, digest::Sha256, format::pipeline_file, settings::TaskSchema};
 use crate::{
     ModelFormat, PipelineNeeds, Stamps,
     layout::{Layout, VersionId, layout},
     listing::contents::Scan,
     read,
 };
-use crate::{digest::Sha256, format::pipeline_file, settings::TaskSchema};
 
 /// The largest settings file whose text is compared.
 const SETTINGS_BYTES_MAX: u64 = 1 << 20;
@@ -62,9 +62,8 @@ impl RepositoryVersion {
         repository: &Path,
         id: &VersionId,
         schema: TaskSchema,
-    ) -> Result<Option<PipelineNeeds>, String> {
-        let files =
-            read(repository, &BTreeSet::new(), schema).map_err(|error| error.to_string())?.files(id)?;
+    ) -> Result<Option<PipelineNeeds>, LoadError> {
+        let files = read(repository, &BTreeSet::new(), schema).map_err(LoadError::files)?.files(id)?;
         let is_pipeline = files.format() == ModelFormat::Pipeline;
         is_pipeline.then(|| PipelineNeeds::read(&files.repository, &files.settings, schema)).transpose()
     }

@@ -40,7 +40,7 @@ use std::{
 };
 
 use lineside_node_repository::{
-    Signature,
+    LoadError, Signature,
     load_check::{CheckedFiles, OpenAttempt},
     scan::{GraphAnalysis, ScanError, ScannedModel, analyze},
     settings::{Execution, ModelLimits, Precision},
@@ -147,7 +147,7 @@ impl Options {
         if confirmed.is_err() {
             self.cache.iter().for_each(|cache| forget_cached(cache, &self.sha256));
         }
-        confirmed.map_err(OpenError::Unchecked)
+        confirmed.map_err(|error| OpenError::Unchecked(error.to_string()))
     }
 }
 
@@ -339,10 +339,11 @@ pub enum RunError {
     TooLarge { bytes: u64, max: u32 },
     /// The run exceeds the memory budget by itself. Both numbers are bytes.
     #[error(
-"it needs more memory than one run may take (at least {} MiB, and the limit is {} MiB): send fewer rows or a \
+        "it needs more memory than one run may take (at least {} MiB, and the limit is {} MiB): send fewer rows or a \
          smaller input, or raise node.run_memory_max",
-.needed.div_ceil(1 << 20), .limit >> 20
-)]
+        .needed.div_ceil(1 << 20),
+        .limit >> 20
+    )]
     OverBudget { needed: u64, limit: u64 },
     /// The run would fit without the other runs.
     #[error("other runs hold the node's memory (node.run_memory_max)")]
@@ -355,12 +356,23 @@ impl From<InvalidTensor> for RunError {
     }
 }
 
-/// Calls `work`, which may panic inside `ort`, and returns a panic's message as the error.
-pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+/// The message of a panic that [`guarded`] has caught.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Panic(pub String);
+
+impl From<Panic> for LoadError {
+    fn from(Panic(message): Panic) -> Self {
+        Self::Runtime(message)
+    }
+}
+
+/// Calls `work`, which may panic inside `ort`.
+pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
-            .unwrap_or_else(|| "a panic without a message".to_owned())
+        let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
+        Panic(text.unwrap_or_else(|| "a panic without a message".to_owned()))
     })
 }
 
@@ -370,8 +382,8 @@ mod tests {
 
     #[test]
     fn a_panic_is_returned_as_its_message() {
-        assert_eq!(guarded(|| panic!("no {}", "oil")), Err::<(), _>("no oil".to_owned()));
-        assert_eq!(guarded(|| panic!("no oil")), Err::<(), _>("no oil".to_owned()));
+        assert_eq!(guarded(|| panic!("no {}", "oil")), Err::<(), _>(Panic("no oil".to_owned())));
+        assert_eq!(guarded(|| panic!("no oil")), Err::<(), _>(Panic("no oil".to_owned())));
         assert_eq!(guarded(|| 7), Ok(7));
     }
 }

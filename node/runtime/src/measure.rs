@@ -14,7 +14,7 @@ mod rows;
 use std::time::Duration;
 
 use lineside_node_repository::{
-    Signature,
+    RowDependence, Signature,
     settings::{Batching, BatchingMode, Warmup},
 };
 use lineside_wire::{Tensor, TensorSpec};
@@ -94,7 +94,7 @@ pub fn measure(
     if batching.mode == BatchingMode::Off {
         return Ok(Measurement::default());
     }
-    let unfit = unfit.or_else(|| shapes.check_independence(session).err());
+    let unfit = unfit.or_else(|| shapes.check_independence(session).err().map(|error| error.to_string()));
     let timings = match unfit {
         None => shapes.time(session)?,
         Some(_) => Vec::new(),
@@ -197,7 +197,7 @@ impl Shapes<'_> {
     ///
     /// # Errors
     /// The reason why rows must not be batched.
-    fn check_independence(&self, session: &mut dyn Session) -> Result<(), String> {
+    fn check_independence(&self, session: &mut dyn Session) -> Result<(), RowDependence> {
         let is_integer = |spec: &TensorSpec| rows::is_integer(spec.datatype);
         let tries = if self.inputs.iter().any(is_integer) { INTEGER_BOUNDS.len() } else { 1 };
         let mut tries = INTEGER_BOUNDS[..tries]
@@ -208,7 +208,11 @@ impl Shapes<'_> {
     }
 
     /// Runs two rows separately and as a batch, and compares the results.
-    fn check_independence_below(&self, session: &mut dyn Session, integer_bound: u64) -> Result<(), String> {
+    fn check_independence_below(
+        &self,
+        session: &mut dyn Session,
+        integer_bound: u64,
+    ) -> Result<(), RowDependence> {
         let wanted: Vec<usize> = (0..session.signature().outputs.len()).collect();
         let mut run = |seeds: &[u64]| {
             let outputs = self.rows(seeds, integer_bound).and_then(|inputs| session.run(&inputs, &wanted));
@@ -217,8 +221,8 @@ impl Shapes<'_> {
                 _ => format!("two rows together fail: {error}"),
             })
         };
-        let alone = [run(&[2])?, run(&[3])?];
-        let together = run(&[2, 3])?;
+        let alone = [run(&[2]).map_err(RowDependence::Sample)?, run(&[3]).map_err(RowDependence::Sample)?];
+        let together = run(&[2, 3]).map_err(RowDependence::Sample)?;
         for (at, together) in together.iter().enumerate() {
             rows::check_independent([&alone[0][at], &alone[1][at]], together)?;
         }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use lineside_disk::Space;
+use lineside_node_repository::LoadError;
 use parking_lot::Mutex;
 use rustix::{
     fs::{FsWord, Mode, OFlags, ioctl_ficlone, open, statfs},
@@ -49,7 +50,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// Returns why each location failed.
-    pub fn create(repository: &Path, files: &[PathBuf], cache: Option<&Path>) -> Result<Self, String> {
+    pub fn create(repository: &Path, files: &[PathBuf], cache: Option<&Path>) -> Result<Self, LoadError> {
         let mut failures = Vec::new();
         for location in locations(cache) {
             match Self::create_in(&location, repository, files) {
@@ -57,7 +58,7 @@ impl Snapshot {
                 Err(error) => failures.push(format!("{}: {error}", location.display())),
             }
         }
-        Err(failures.join("; "))
+        Err(LoadError::Files(failures.join("; ")))
     }
 
     /// Returns the directory that corresponds to the repository's root.

@@ -21,7 +21,9 @@ use std::{
     time::Duration,
 };
 
-use lineside_node_repository::{Files, language_model::folder_of, scan::ScannedModel, settings::Settings};
+use lineside_node_repository::{
+    Files, LoadError, language_model::folder_of, scan::ScannedModel, settings::Settings,
+};
 use serde::{Deserialize, Serialize};
 
 pub use messages::speak_of_memory;
@@ -109,7 +111,7 @@ pub enum ValidationReport {
 pub fn validate(
     config: &ValidationConfig,
     target: &ValidationTarget<'_>,
-) -> Result<ValidationResult, String> {
+) -> Result<ValidationResult, LoadError> {
     let path = target.kept.and_then(|directory| results::path(directory, target, target.settings));
     if let Some(result) = path.as_deref().and_then(results::read) {
         return Ok(result);
@@ -133,9 +135,9 @@ pub fn validate(
             Ok(result)
         }
         ValidationReport::Bad(reason) if messages::speak_of_memory(&reason) => {
-            Err(format!("{reason}; {}", messages::memory_remedy(config.memory_max)))
+            Err(LoadError::Validation(format!("{reason}; {}", messages::memory_remedy(config.memory_max))))
         }
-        ValidationReport::Bad(reason) => Err(reason),
+        ValidationReport::Bad(reason) => Err(LoadError::Validation(reason)),
     }
 }
 

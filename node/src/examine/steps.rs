@@ -10,7 +10,7 @@ use std::{
 use lineside_node_generation::RunningGenerations;
 use lineside_node_pipeline::ModelFacts;
 use lineside_node_repository::{
-    Files, ModelFormat, Scan, Signature, VersionId, policy, scan::analyze, settings::Source,
+    Files, LoadError, ModelFormat, Scan, Signature, VersionId, policy, scan::analyze, settings::Source,
 };
 use lineside_node_runtime::backend::OpenError;
 use lineside_node_runtime::run_budget::RunBudget;
@@ -39,15 +39,15 @@ pub(super) struct OpenedSteps<'a> {
 }
 
 impl<'a> OpenedSteps<'a> {
-    pub(super) fn new(scan: &'a Scan, opener: &'a ModelOpener) -> Result<Self, String> {
+    pub(super) fn new(scan: &'a Scan, opener: &'a ModelOpener) -> Result<Self, LoadError> {
         let (alive, ended) = ThreadsEnded::pair();
-        let canceller =
-            Canceller::start(alive.clone()).map_err(|error| format!("cannot start a thread: {error}"))?;
+        let canceller = Canceller::start(alive.clone())
+            .map_err(|error| LoadError::Step(format!("cannot start a thread: {error}")))?;
         let queue = StepQueue { queue: Arc::new(Queue::new(1, 1, false)), canceller };
         Ok(Self { scan, opener, models: RefCell::default(), queue, alive, _threads: NodeThreads(ended) })
     }
 
-    fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
+    fn open(&self, id: &VersionId, files: &Files) -> Result<Model, LoadError> {
         let ready = self.opener.open(id.name.as_str(), files, self)?;
         let context = WorkerContext {
             node: NodeId::from_bytes([0; 16]),
@@ -61,21 +61,22 @@ impl<'a> OpenedSteps<'a> {
             reopen: Arc::new(|| Err(OpenError::Panicked("a check does not open it again".to_owned()))),
             lost: Arc::new(|_| ()),
         };
-        Model::start(id.clone(), ready, &context).map_err(|error| format!("cannot start a thread: {error}"))
+        Model::start(id.clone(), ready, &context)
+            .map_err(|error| LoadError::Step(format!("cannot start a thread: {error}")))
     }
 }
 
 impl StepSource for OpenedSteps<'_> {
-    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String> {
+    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, LoadError> {
         let (id, files) = locate(self.scan, name, version)?;
         let opened = self.models.borrow().get(&id).cloned();
         let stable = match opened {
             Some(model) => model,
             None => {
                 let model = self.open(&id, &files);
-                Arc::new(
-                    model.map_err(|reason| format!("its version {} does not load: {reason}", id.version))?,
-                )
+                Arc::new(model.map_err(|reason| {
+                    LoadError::Step(format!("its version {} does not load: {reason}", id.version))
+                })?)
             }
         };
         self.models.borrow_mut().insert(id, Arc::clone(&stable));
@@ -88,17 +89,19 @@ impl StepSource for OpenedSteps<'_> {
 }
 
 /// Checks a pipeline as far as that needs no model to be opened. Returns warnings.
-pub(super) fn check(scan: &Scan, source: &Source) -> Result<Vec<String>, String> {
+pub(super) fn check(scan: &Scan, source: &Source) -> Result<Vec<String>, LoadError> {
     let pipeline = parse_pipeline(source)?;
     let facts = pipeline.models().iter().map(|step| {
         let located = locate(scan, &step.model, step.version);
         located
             .map(|(id, files)| declared_facts(id.version, &files))
-            .map_err(|reason| step_error(source, step, &reason))
+            .map_err(|reason| step_error(source, step, &reason.to_string()))
     });
-    let facts = facts.collect::<Result<Vec<_>, _>>()?;
+    let facts = facts.collect::<Result<Vec<_>, _>>().map_err(LoadError::Step)?;
     let tasks = Vec::from_iter(facts.iter().map(|facts| facts.task.clone()));
-    pipeline.check_normalisation(&tasks).map_err(|error| source.at(error.line, &error.message))?;
+    pipeline
+        .check_normalisation(&tasks)
+        .map_err(|error| LoadError::Step(source.at(error.line, &error.message)))?;
     // An opened model may tell more than its files, so what does not fit them is not reported.
     Ok(pipeline.bind(&facts).map(|plan| plan.warnings()).unwrap_or_default())
 }
@@ -119,7 +122,11 @@ fn declared_facts(version: ModelVersion, files: &Files) -> ModelFacts {
 }
 
 /// Resolves the version that a node would run a step with.
-fn locate(scan: &Scan, name: &ModelName, pinned: Option<ModelVersion>) -> Result<(VersionId, Files), String> {
+fn locate(
+    scan: &Scan,
+    name: &ModelName,
+    pinned: Option<ModelVersion>,
+) -> Result<(VersionId, Files), LoadError> {
     let present: BTreeSet<_> = scan.of(name).into_keys().collect();
     let chosen = scan.policy(name).map_or_else(|| present.clone(), |policy| policy::chosen(&present, policy));
     let version = match (pinned, chosen.last()) {
@@ -130,8 +137,13 @@ fn locate(scan: &Scan, name: &ModelName, pinned: Option<ModelVersion>) -> Result
         }
         (pinned, Some(latest)) => Ok(pinned.unwrap_or(*latest)),
         (_, None) => Err("it is not in this repository: put it beside the pipeline".to_owned()),
-    }?;
+    }
+    .map_err(LoadError::Step)?;
     let id = VersionId { name: name.clone(), version };
     let files = scan.files(&id)?;
-    if files.format() == ModelFormat::Pipeline { Err(NESTED.to_owned()) } else { Ok((id, files)) }
+    if files.format() == ModelFormat::Pipeline {
+        Err(LoadError::Step(NESTED.to_owned()))
+    } else {
+        Ok((id, files))
+    }
 }

@@ -3,6 +3,7 @@
 use std::{fs, io, os::unix::net::UnixStream, sync::Arc, thread};
 
 use crossbeam_channel::{Receiver, bounded};
+use lineside_node_repository::LoadError;
 use lineside_node_runtime::{
     backend::{Backend as _, OnnxRuntime, STACK_BYTES, Session, Stopper},
     run_budget::{Claim, RunBudget},
@@ -60,10 +61,14 @@ fn work(request: &OpenRequest, from: Incoming, to: &UnixStream) -> io::Result<()
     Ok(())
 }
 
-fn open(request: &OpenRequest) -> Result<(Box<dyn Session>, OpenedModel), String> {
-    let engine = OnnxRuntime::load(&request.library).map_err(|error| error.to_string())?;
-    let opened = engine.open(&request.model, &request.options()).map_err(|error| error.to_string())?;
-    let session = opened.sessions.into_iter().next().ok_or("the backend returned no session")?;
+fn open(request: &OpenRequest) -> Result<(Box<dyn Session>, OpenedModel), LoadError> {
+    let engine = OnnxRuntime::load(&request.library).map_err(LoadError::runtime)?;
+    let opened = engine.open(&request.model, &request.options()).map_err(LoadError::runtime)?;
+    let session = opened
+        .sessions
+        .into_iter()
+        .next()
+        .ok_or_else(|| LoadError::Runtime("the backend returned no session".to_owned()))?;
     let signature = session.signature().clone();
     let model = OpenedModel {
         inputs: signature.inputs,

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_node_repository::{Signature, load_check::OpenAttempt};
+use lineside_node_repository::{LoadError, Signature, load_check::OpenAttempt};
 use lineside_node_runtime::{
     backend::{Options, RunError, Session, Stopper},
     subprocess::{ProcessLog, Subprocess, end_of, last_words},
@@ -84,7 +84,7 @@ impl ProcessSession {
     }
 
     /// Waits until the model is loaded.
-    pub(super) fn opened(&mut self) -> Result<OpenedModel, String> {
+    pub(super) fn opened(&mut self) -> Result<OpenedModel, LoadError> {
         let Self { launch, running, writer, signature } = self;
         let opened = ModelProcess::ready(running, launch, writer)?.1.clone();
         *signature = Signature { inputs: opened.inputs.clone(), outputs: opened.outputs.clone() };
@@ -97,7 +97,8 @@ impl ProcessSession {
         wanted: &[usize],
     ) -> Result<Result<Vec<Tensor>, RunError>, RunFailure> {
         let Self { launch, running, writer, signature } = self;
-        let (from, _) = ModelProcess::ready(running, launch, writer).map_err(RunFailure::NotLoaded)?;
+        let (from, _) = ModelProcess::ready(running, launch, writer)
+            .map_err(|error| RunFailure::NotLoaded(error.to_string()))?;
         let sent = writer.write(|to| send_run_request(to, inputs, wanted));
         let response = sent.and_then(|()| Received::read(from));
         response.and_then(|response| response.ran(signature, wanted)).map_err(|_| RunFailure::Ended)
@@ -157,22 +158,24 @@ impl ModelProcess {
         place: &'a mut Option<Self>,
         launch: &Launch,
         writer: &RequestWriter,
-    ) -> Result<(&'a mut Incoming, &'a OpenedModel), String> {
+    ) -> Result<(&'a mut Incoming, &'a OpenedModel), LoadError> {
         // An exit between two runs was not caused by an input.
         let is_alive = |running: &mut Self| matches!(running.process.0.try_wait(), Ok(None));
         let alive = place.take().and_then(|mut running| is_alive(&mut running).then_some(running));
         let mut running = match alive {
             Some(running) => running,
             None => Self::start(launch, writer)
-                .map_err(|error| format!("cannot start an isolated process: {error}"))?,
+                .map_err(|error| LoadError::Runtime(format!("cannot start an isolated process: {error}")))?,
         };
         let known = match running.opened.take() {
             Some(known) => known,
             None => {
                 let known = Received::read(&mut running.from)
-                    .and_then(|response| response.result::<Result<OpenedModel, String>>())
-                    .map_err(|_| "its process ended while it loaded the model".to_owned())??;
-                launch.options.confirm(running.begun.as_ref()).map_err(|error| error.to_string())?;
+                    .and_then(|response| response.result::<Result<OpenedModel, LoadError>>())
+                    .map_err(|_| {
+                        LoadError::Runtime("its process ended while it loaded the model".to_owned())
+                    })??;
+                launch.options.confirm(running.begun.as_ref()).map_err(LoadError::runtime)?;
                 known
             }
         };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lineside_node_repository::{VersionId, clipped};
+use lineside_node_repository::{LoadError, VersionId, clipped};
 use lineside_node_runtime::backend::{MESSAGE_CHARS_MAX, guarded};
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, Fault, FaultCode, ModelInfo, ModelName, ModelParams, ModelState, ModelVersion,
@@ -38,7 +38,7 @@ impl Loader {
     }
 
     fn load_again(&mut self, params: &ModelParams) -> Result<Vec<ModelInfo>, Fault> {
-        let unreadable = |reason| Fault::new(FaultCode::ModelUnavailable, reason);
+        let unreadable = |reason: LoadError| Fault::new(FaultCode::ModelUnavailable, reason.to_string());
         let mut scan = self.scan().map_err(unreadable)?;
         let name = &params.model;
         let present = scan.of(name);
@@ -136,7 +136,7 @@ impl Loader {
             return debug!(model = %id.name, version = %id.version, "not loaded: no request is waiting for it");
         };
         self.is_load_optional = is_optional;
-        let outcome = guarded(|| self.load_one(id)).flatten().map_err(|reason| {
+        let outcome = guarded(|| self.load_one(id)).map_err(LoadError::from).flatten().map_err(|reason| {
             let text = format!("{} version {} could not be loaded: {reason}", id.name, id.version);
             Fault::new(FaultCode::ModelUnavailable, clipped(&text, MESSAGE_CHARS_MAX))
         });
@@ -144,7 +144,7 @@ impl Loader {
         pending_loads.done(id, outcome.as_ref().copied(), is_optional);
     }
 
-    fn load_one(&mut self, id: &VersionId) -> Result<(), String> {
+    fn load_one(&mut self, id: &VersionId) -> Result<(), LoadError> {
         let serves = |loader: &Self| loader.context.loaded_models.find(&id.name, Some(id.version)).map(drop);
         if serves(self).is_ok() {
             return Ok(());
@@ -155,8 +155,8 @@ impl Loader {
         self.list_idle_versions(&scan);
         self.last_scan = scan;
         match failures.into_iter().find(|(version, _)| *version == id.version) {
-            Some((_, reason)) => Err(reason),
-            None => serves(self).map_err(|fault| fault.message),
+            Some((_, reason)) => Err(LoadError::Files(reason)),
+            None => serves(self).map_err(|fault| LoadError::Files(fault.message)),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_node_repository::{Scan, VersionId};
+use lineside_node_repository::{LoadError, Scan, VersionId};
 use lineside_wire::ModelName;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -62,19 +62,19 @@ impl Loader {
     ///
     /// # Errors
     /// The versions in use leave too little memory.
-    pub(super) fn make_room(&mut self, id: &VersionId, file_bytes: u64) -> Result<(), String> {
+    pub(super) fn make_room(&mut self, id: &VersionId, file_bytes: u64) -> Result<(), LoadError> {
         let known =
             self.context.loaded_models.get(&id.name, Some(id.version)).ok().and_then(|info| info.engine);
         let measured = known.map(|engine| engine.memory_bytes).filter(|bytes| *bytes > 0);
         let need = measured.unwrap_or_else(|| file_bytes.saturating_mul(MEMORY_PER_FILE));
         self.fit(id, need).map_err(|(busy_bytes, max)| {
-            format!(
+            LoadError::Memory(format!(
                 "it takes about {} of memory, and of the {} that node.memory_max allows, models in use take \
                  {}: try again later, or raise the limit",
                 mebibytes(need),
                 mebibytes(max),
                 mebibytes(busy_bytes)
-            )
+            ))
         })
     }
 
@@ -82,14 +82,14 @@ impl Loader {
     ///
     /// # Errors
     /// The load was optional, and is undone because it does not fit.
-    pub(super) fn enforce_memory_limit(&mut self, id: &VersionId) -> Result<(), String> {
+    pub(super) fn enforce_memory_limit(&mut self, id: &VersionId) -> Result<(), LoadError> {
         let Err((busy_bytes, max)) = self.fit(id, 0) else { return Ok(()) };
         let (busy_bytes, max) = (mebibytes(busy_bytes), mebibytes(max));
         let reason =
             format!("together with the models in use it needs {busy_bytes}; node.memory_max is {max}");
         if self.is_load_optional {
             self.evict(id);
-            return Err(reason);
+            return Err(LoadError::Memory(reason));
         }
         warn!(model = %id.name, version = %id.version, reason, "memory use exceeds node.memory_max");
         Ok(())

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use lineside_node_repository::{Files, VersionId};
+use lineside_node_repository::{Files, LoadError, VersionId};
 use lineside_node_runtime::backend::{OpenError, Options};
 
 use super::{Loader, LoaderContext};
@@ -17,7 +17,7 @@ use crate::{
 
 impl Loader {
     /// Opens a version and starts its workers.
-    pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
+    pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, LoadError> {
         self.start(id, files, self.context.opener.open(id.name.as_str(), files, self)?)
     }
 
@@ -27,13 +27,13 @@ impl Loader {
         id: &VersionId,
         files: &Files,
         mut ready: ReadyVersion,
-    ) -> Result<Model, String> {
+    ) -> Result<Model, LoadError> {
         let LoaderContext { node, opener, canceller, queue_max, cores, alive, .. } = &self.context;
         let served = self.context.loaded_models.find(&id.name, Some(id.version));
         // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
         let is_task_rejected = ready.info.warnings.contains(&ready.info.task_rejection);
         if is_task_rejected && served.as_ref().is_ok_and(|model| !model.tasks.list().is_empty()) {
-            return Err(ready.info.task_rejection.clone());
+            return Err(LoadError::Runtime(ready.info.task_rejection.clone()));
         }
         let open = {
             let engine = Arc::clone(&opener.engine);
@@ -76,7 +76,8 @@ impl Loader {
             reopen: ready.reopen.clone().unwrap_or_else(|| Arc::new(open)),
             lost: self.when_lost(id, serial),
         };
-        Model::start(id.clone(), ready, &context).map_err(|error| format!("cannot start a thread: {error}"))
+        Model::start(id.clone(), ready, &context)
+            .map_err(|error| LoadError::Runtime(format!("cannot start a thread: {error}")))
     }
 
     fn when_lost(&self, id: &VersionId, serial: u64) -> Arc<OnSessionLost> {

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use lineside_node_repository::{ModelFormat, Scan, VersionId, settings::Source};
+use lineside_node_repository::{LoadError, ModelFormat, Scan, VersionId, settings::Source};
 use lineside_node_runtime::backend::guarded;
 use lineside_wire::{ModelName, ModelState, ModelVersion};
 use tracing::{info, warn};
@@ -51,16 +51,16 @@ impl Pipelines {
 struct Unbound {
     steps: Vec<StepId>,
     /// The state of the step models at the failure. `None` forces a retry, for a pipeline that just stopped serving.
-    seen: Option<Vec<Result<StepSerials, String>>>,
+    seen: Option<Vec<Result<StepSerials, LoadError>>>,
 }
 
 impl StepSource for Loader {
-    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String> {
+    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, LoadError> {
         let loaded_models = &self.context.loaded_models;
         let stable = loaded_models.find(name, version).map_err(|fault| {
             // Two pipelines that name each other would otherwise quote each other's reasons.
             let is_pipeline = self.pipelines.unbound.keys().any(|id| id.name == *name);
-            if is_pipeline { NESTED.to_owned() } else { fault.message }
+            LoadError::Step(if is_pipeline { NESTED.to_owned() } else { fault.message })
         })?;
         let candidate =
             self.context.rollouts.running(name).filter(|_| version.is_none()).and_then(|rollout| {
@@ -126,7 +126,7 @@ impl Loader {
     /// # Errors
     /// There is not enough memory for a model. Other failures are left to the pipeline's own load, which knows the line
     /// number.
-    pub(super) fn load_steps(&mut self, scan: &mut Scan, steps: &[StepId]) -> Result<(), String> {
+    pub(super) fn load_steps(&mut self, scan: &mut Scan, steps: &[StepId]) -> Result<(), LoadError> {
         // A pipeline that is loaded as the step of another is rejected, and loads nothing in turn.
         if !self.pipelines.reserved.is_empty() {
             return Ok(());
@@ -141,7 +141,7 @@ impl Loader {
         loaded?
     }
 
-    fn load_step(&mut self, scan: &mut Scan, (name, pinned): &StepId) -> Result<(), String> {
+    fn load_step(&mut self, scan: &mut Scan, (name, pinned): &StepId) -> Result<(), LoadError> {
         let mut versions = self.chosen(scan, name);
         let is_untried = |version: &ModelVersion| {
             let known = self.known.get(name).and_then(|known| known.get(version));
@@ -163,7 +163,9 @@ impl Loader {
         }
         let failure = self.load_requested(scan, name, versions).pop();
         match failure.filter(|_| self.context.loaded_models.on_demand(name, *pinned).is_some()) {
-            Some((_, reason)) => Err(format!("its step model {name} is not loaded: {reason}")),
+            Some((_, reason)) => {
+                Err(LoadError::Step(format!("its step model {name} is not loaded: {reason}")))
+            }
             None => Ok(()),
         }
     }
@@ -178,7 +180,7 @@ impl Loader {
         }
     }
 
-    fn step_states(&self, steps: &[StepId]) -> Vec<Result<StepSerials, String>> {
+    fn step_states(&self, steps: &[StepId]) -> Vec<Result<StepSerials, LoadError>> {
         steps.iter().map(|(name, version)| self.find(name, *version).map(|found| found.serials())).collect()
     }
 
@@ -204,12 +206,12 @@ impl Loader {
                 // The pipeline keeps running the old version, and would stop serving if the new one took over.
                 bound.misfits.iter().for_each(|(rollout, reason)| rollout.stopped(reason.clone()));
             } else if let Err(reason) = self.rebind(&model.id, bound) {
-                self.unbind(&model.id, steps, &reason);
+                self.unbind(&model.id, steps, &reason.to_string());
             }
         }
     }
 
-    fn rebind(&self, id: &VersionId, bound: &BoundPipeline) -> Result<(), String> {
+    fn rebind(&self, id: &VersionId, bound: &BoundPipeline) -> Result<(), LoadError> {
         let ready = guarded(|| self.context.opener.open_pipeline(&bound.definition, self))??;
         let model = self.start(id, &bound.definition.files, ready)?;
         let loaded_models = &self.context.loaded_models;

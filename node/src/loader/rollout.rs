@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use lineside_node_repository::{
-    Scan, Stamps, VersionId,
+    LoadError, Scan, Stamps, VersionId,
     digest::Sha256,
     settings::{Settings, Versions},
 };
@@ -119,7 +119,7 @@ impl Loader {
         model: &Model,
         stamps: &Stamps,
         retire: &[ModelVersion],
-    ) -> Result<Vec<ModelVersion>, String> {
+    ) -> Result<Vec<ModelVersion>, LoadError> {
         let rollouts = Arc::clone(&self.context.rollouts);
         let loaded_models = Arc::clone(&self.context.loaded_models);
         let serving = loaded_models.find(&id.name, None).ok().map(|model| model.id.version);
@@ -133,7 +133,7 @@ impl Loader {
         if rollouts.has_failed(id, files.clone(), &content) {
             let known = self.known_of(&id.name, id.version);
             (known.rolled_back, known.pinned) = (Some(stamps.clone()), false);
-            return Err(rollouts.reason(id).unwrap_or_default());
+            return Err(LoadError::Files(rollouts.reason(id).unwrap_or_default()));
         }
         if let Some(superseded) = rollouts.supersede(id) {
             let canary = VersionId { name: superseded.name, version: superseded.version };

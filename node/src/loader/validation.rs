@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use lineside_node_repository as repository;
-use lineside_node_repository::{Files, VersionId};
+use lineside_node_repository::{Files, LoadError, VersionId};
 use lineside_node_runtime::backend::guarded;
 use lineside_wire::{EngineInfo, ModelInfo, ModelName, ModelVersion, Task, teaching::Framing};
 
@@ -85,7 +85,7 @@ impl Capabilities {
 struct WithCandidate<'a>(&'a Loader, Arc<Model>);
 
 impl StepSource for WithCandidate<'_> {
-    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String> {
+    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, LoadError> {
         let Self(loader, candidate) = self;
         if *name == candidate.id.name && version.is_none() {
             return Ok(StepVersions { stable: Arc::clone(candidate), candidate: None });
@@ -105,9 +105,9 @@ impl Loader {
         repository: &Path,
         id: &VersionId,
         is_rollback: bool,
-    ) -> Result<Capabilities, String> {
+    ) -> Result<Capabilities, LoadError> {
         let mut scan = repository::read(repository, &BTreeSet::new(), lineside_node_tasks::schema())
-            .map_err(|error| format!("its files cannot be read: {error}"))?;
+            .map_err(|error| LoadError::Validation(format!("its files cannot be read: {error}")))?;
         scan.look_at(&id.name, [id.version]);
         let checked = self.context.load_check.as_ref().map(|check| check.of(&scan, id)).transpose()?;
         self.make_room(id, scan.stamps(id).map_or(0, repository::Stamps::bytes))?;
@@ -130,7 +130,7 @@ impl Loader {
         files: &Files,
         ready: ReadyVersion,
         is_rollback: bool,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, LoadError> {
         let serving = self.context.loaded_models.serving();
         let is_affected = |bound: &&Arc<BoundPipeline>| {
             let mut steps = bound.definition.pipeline.models().iter().zip(&bound.stable.steps);
@@ -147,7 +147,8 @@ impl Loader {
         }
         let source = WithCandidate(self, Arc::new(self.start(id, files, ready)?));
         Ok(affected.into_iter().find_map(|bound| {
-            let reason = guarded(|| bound.definition.bind(&source)).flatten().err()?;
+            let reason =
+                guarded(|| bound.definition.bind(&source)).map_err(LoadError::from).flatten().err()?;
             Some(format!("it does not fit the pipeline {}: {reason}", bound.definition.name))
         }))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lineside_node_pipeline::{Pipeline, PipelineError};
 use lineside_node_repository::{
-    Files, Signature,
+    Files, LoadError, Signature,
     scan::GraphAnalysis,
     settings::{SettingError, Source},
 };
@@ -47,7 +47,7 @@ impl ModelOpener {
         &self,
         definition: &Arc<Definition>,
         steps: &dyn StepSource,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let Definition { name, files, source, settings, scanned, .. } = &**definition;
         let bound = definition.bind(steps)?;
         let (binding, queue) = (Arc::clone(&bound.stable), bound.queue.clone());
@@ -77,11 +77,11 @@ impl ModelOpener {
         Ok(ready)
     }
 
-    pub(super) fn open_wasm(&self, version: ScannedVersion<'_>) -> Result<ReadyVersion, String> {
+    pub(super) fn open_wasm(&self, version: ScannedVersion<'_>) -> Result<ReadyVersion, LoadError> {
         let ScannedVersion { files, source, settings, .. } = version;
         if settings.instances.threads() > 1 || settings.instances.spinning == Some(true) {
             let reason = "a WebAssembly model runs on one thread: remove threads and spinning";
-            return Err(source.tell(&SettingError::new("instances", reason)));
+            return Err(LoadError::Runtime(source.tell(&SettingError::new("instances", reason))));
         }
         let Module { signature, memory_bytes, session } = guarded(|| compile(files, source))??;
         let mut ready =
@@ -108,9 +108,9 @@ impl ModelOpener {
         session: &dyn Fn() -> Result<Box<dyn Session>, OpenError>,
         default_count: usize,
         provider: &str,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let ScannedVersion { source, settings, graph, .. } = version;
-        settings.check(Some(signature)).map_err(|error| source.tell(&error))?;
+        settings.check(Some(signature)).map_err(|error| LoadError::Settings(source.tell(&error)))?;
         let count = settings.instances.count.map_or(default_count, |count| count as usize).max(1);
         let sessions = (0..count).map(|_| session()).collect::<Result<_, _>>();
         let decision = Decision { max_size: 1, finding: String::new() };
@@ -118,7 +118,7 @@ impl ModelOpener {
         let warnings = source.warnings().to_vec();
         let info = info(settings, graph, &ValidationResult::default(), &decision, &rules, provider, warnings);
         Ok(ReadyVersion {
-            sessions: sessions.map_err(|error| error.to_string())?,
+            sessions: sessions.map_err(LoadError::settings)?,
             elasticity: Elasticity::default(),
             signature: signature.clone(),
             settings: settings.clone(),
@@ -152,14 +152,17 @@ fn workers(binding: &Binding) -> usize {
 ///
 /// # Errors
 /// The file is invalid. The message has file and line.
-pub(crate) fn parse(source: &Source) -> Result<Pipeline, String> {
-    Pipeline::parse(source.text()).map_err(|PipelineError { line, message }| source.at(line, &message))
+pub(crate) fn parse(source: &Source) -> Result<Pipeline, LoadError> {
+    Pipeline::parse(source.text())
+        .map_err(|PipelineError { line, message }| LoadError::Settings(source.at(line, &message)))
 }
 
-pub(super) fn definition(name: &str, version: ScannedVersion<'_>) -> Result<Arc<Definition>, String> {
+pub(super) fn definition(name: &str, version: ScannedVersion<'_>) -> Result<Arc<Definition>, LoadError> {
     let ScannedVersion { files, source, settings, graph, .. } = version;
     Ok(Arc::new(Definition {
-        name: name.parse().map_err(|error| format!("{name:?} is not a valid model name: {error}"))?,
+        name: name
+            .parse()
+            .map_err(|error| LoadError::Settings(format!("{name:?} is not a valid model name: {error}")))?,
         pipeline: parse(source)?,
         files: files.clone(),
         source: source.clone(),
@@ -173,11 +176,13 @@ pub(super) fn definition(name: &str, version: ScannedVersion<'_>) -> Result<Arc<
 /// # Errors
 /// The module or its section `[wasm]` is invalid.
 #[cfg(feature = "wasm")]
-pub(crate) fn compile(files: &Files, source: &Source) -> Result<Module, String> {
+pub(crate) fn compile(files: &Files, source: &Source) -> Result<Module, LoadError> {
     let opened = lineside_node_wasm::WasmModel::open(&files.model, source.text());
-    let model = opened.map_err(|error| match error.line {
-        Some(line) => source.at(line, &error.message),
-        None => error.message,
+    let model = opened.map_err(|error| {
+        LoadError::Runtime(match error.line {
+            Some(line) => source.at(line, &error.message),
+            None => error.message,
+        })
     })?;
     Ok(Module {
         signature: model.signature().clone(),
@@ -187,8 +192,10 @@ pub(crate) fn compile(files: &Files, source: &Source) -> Result<Module, String> 
 }
 
 #[cfg(not(feature = "wasm"))]
-pub(crate) fn compile(_files: &Files, _source: &Source) -> Result<Module, String> {
-    Err("it is a WebAssembly module, and this lineside was built without the feature `wasm`: use a release binary, or \
-         build with the default features"
-        .to_owned())
+pub(crate) fn compile(_files: &Files, _source: &Source) -> Result<Module, LoadError> {
+    Err(LoadError::Rejected(
+        "it is a WebAssembly module, and this lineside was built without the feature `wasm`: use a release \
+         binary, or build with the default features"
+            .to_owned(),
+    ))
 }

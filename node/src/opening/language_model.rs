@@ -4,7 +4,7 @@ use std::path::Path;
 
 use lineside_node_generation::{Generator, GeneratorConfig, GeneratorInfo};
 use lineside_node_repository::{
-    Signature, policy,
+    LoadError, Signature, policy,
     scan::ScannedModel,
     settings::{Settings, Source},
 };
@@ -38,12 +38,12 @@ impl ModelOpener {
         source: &Source,
         scanned: &ScannedModel,
         validation: &ValidationResult,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let untried = || choose(&settings.generate, cores(), |_, _| Err(ComparisonError::NoTrial));
         let ThreadChoice { threading, finding, .. } = validation.threads.clone().unwrap_or_else(untried);
         let config =
             GeneratorConfig::from_settings(&self.library, &settings, threading, self.schema_trial.clone());
-        let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
+        let generator = Generator::open(folder, &config).map_err(LoadError::runtime)?;
         let GeneratorInfo { context, slots, token_bytes, chats, calls_tools, reasons, diagnostics, files: _ } =
             generator.info();
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);

@@ -3,11 +3,11 @@
 use std::{fs, path::PathBuf};
 
 use lineside_node_repository::{
-    Files,
+    Files, LoadError,
     foreign::is_gguf,
     gguf,
     language_model::{folder_of, text_files},
-    load_check::{CHANGED, ChangeDetector},
+    load_check::ChangeDetector,
     scan::GraphAnalysis,
 };
 use lineside_node_runtime::snapshot::Snapshot;
@@ -23,7 +23,7 @@ impl ModelOpener {
         version: ScannedVersion<'_>,
         analysis: &GraphAnalysis,
         sources: &mut ChangeDetector,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let ScannedVersion { files, settings, graph: scanned, .. } = version;
         let mut paths = vec![files.model.clone()];
         paths.extend(scanned.external.iter().map(|weights| files.model.with_file_name(weights)));
@@ -32,7 +32,7 @@ impl ModelOpener {
         let open = |backend_files: &Files| {
             // A torn copy must not reach the backend, which caches its results under the scanned hash.
             if sources.has_changed() {
-                return Err(CHANGED.to_owned());
+                return Err(LoadError::Changed);
             }
             self.open_scanned(name, version, backend_files, analysis)
         };
@@ -40,7 +40,7 @@ impl ModelOpener {
         let private = |model: PathBuf| Files { model, checked: None, ..files.clone() };
         if is_gguf(&files.model) {
             let converted = gguf::convert(&files.model, &scanned.sha256, self.cache.as_deref());
-            let converted = converted.map_err(|error| error.to_string())?;
+            let converted = converted.map_err(LoadError::files)?;
             return open(&private(converted.graph.clone()));
         }
         // Any other repository is that of a replica or an upload, which only this member writes.
@@ -50,20 +50,22 @@ impl ModelOpener {
         self.give_way();
         let snapshot = match Snapshot::create(&files.repository, &paths, self.cache.as_deref()) {
             Ok(snapshot) => snapshot,
-            Err(reason) => return open(files).map(|ready| with_warning(ready, &reason)),
+            Err(reason) => return open(files).map(|ready| with_warning(ready, &reason.to_string())),
         };
         let root = snapshot.root();
-        let model =
-            root.join(files.model.strip_prefix(&files.repository).map_err(|error| error.to_string())?);
+        let model = root.join(files.model.strip_prefix(&files.repository).map_err(LoadError::files)?);
         // Only the scan names the weights, so `sources` has missed a change during it.
         let is_as_scanned = scanned.external.is_empty()
             || self.engine.scan(&model, &settings.limits).is_ok_and(|copy| copy.sha256 == scanned.sha256);
         if !is_as_scanned {
-            return Err(CHANGED.to_owned());
+            return Err(LoadError::Changed);
         }
         // Messages name the file that the user can correct.
-        let mut ready = open(&private(model.clone())).map_err(|reason| {
-            reason.replace(&*root.to_string_lossy(), &files.repository.to_string_lossy())
+        let mut ready = open(&private(model.clone())).map_err(|reason| match reason {
+            LoadError::Changed => reason,
+            _ => LoadError::Runtime(
+                reason.to_string().replace(&*root.to_string_lossy(), &files.repository.to_string_lossy()),
+            ),
         })?;
         // 0 stands for "not measured".
         if snapshot.is_in_memory() && ready.info.memory_bytes > 0 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_node_repository::{Signature, scan::GraphAnalysis, settings::Settings};
+use lineside_node_repository::{LoadError, Signature, scan::GraphAnalysis, settings::Settings};
 use lineside_node_runtime::{
     backend::{
         OpenedSessions, Options, Session, guarded,
@@ -40,7 +40,7 @@ impl WarmSessions {
         version: ScannedVersion<'_>,
         analysis: &GraphAnalysis,
         validation: ValidationResult,
-    ) -> Result<ReadyVersion, String> {
+    ) -> Result<ReadyVersion, LoadError> {
         let Self { sessions, wide, mut opened, options, signature, sequences, tasks } = self;
         let (source, scanned, settings) = (version.source, version.graph, version.settings.clone());
         let evidence = RowEvidence {

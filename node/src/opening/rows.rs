@@ -4,7 +4,7 @@
 //! samples can only veto, because saturation, thresholds and integer outputs hide a dependence from them.
 
 use lineside_node_repository::{
-    Signature,
+    LoadError, RowDependence, Signature,
     settings::{Batching, BatchingMode, Settings},
 };
 use lineside_node_runtime::measure::{self, Decision, Measurement};
@@ -30,7 +30,7 @@ pub(super) enum RowIndependence {
 /// What is known of a version's rows.
 pub(super) struct RowEvidence<'a> {
     pub(super) settings: &'a Settings,
-    pub(super) proof: &'a Result<(), String>,
+    pub(super) proof: &'a Result<(), RowDependence>,
     pub(super) measured: &'a Measurement,
     pub(super) is_dynamically_quantized: bool,
     pub(super) batches_texts: bool,
@@ -47,7 +47,7 @@ impl RowEvidence<'_> {
         let mode = self.settings.batching.mode;
         match (self.proof, &self.measured.unfit) {
             _ if mode == BatchingMode::Off => RowIndependence::Off,
-            (Err(obstacle), Some(veto)) if obstacle != veto => {
+            (Err(obstacle), Some(veto)) if obstacle.to_string() != *veto => {
                 RowIndependence::Vetoed(format!("{veto}; {obstacle}"))
             }
             (_, Some(veto)) => RowIndependence::Vetoed(veto.clone()),
@@ -65,7 +65,7 @@ impl RowEvidence<'_> {
             }
             _ if self.settings.rows_max() > 0 => RowIndependence::Stated(MAX_BATCH_SIZE),
             _ if self.batches_texts => RowIndependence::Stated("its text task"),
-            (Err(obstacle), None) => RowIndependence::Unproven(obstacle.clone()),
+            (Err(obstacle), None) => RowIndependence::Unproven(obstacle.to_string()),
         }
     }
 
@@ -77,7 +77,7 @@ impl RowEvidence<'_> {
         &self,
         rows: &RowIndependence,
         signature: &Signature,
-    ) -> Result<(Decision, Option<String>), String> {
+    ) -> Result<(Decision, Option<String>), LoadError> {
         let (on, off) =
             if self.is_triton() { (MAX_BATCH_SIZE, "max_batch_size: 0") } else { (MODE_ON, MODE_OFF) };
         let mut batching = self.settings.batching.clone();

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use lineside_node_repository::{
-    Files, ModelFormat, Signature,
+    Files, LoadError, ModelFormat, Signature,
     language_model::folder_of,
     scan::{GraphAnalysis, ScannedModel},
     settings::{Settings, Source},
@@ -32,16 +32,16 @@ impl ScannedVersion<'_> {
         signature: &Signature,
         analysis: &GraphAnalysis,
         session: Option<&mut dyn Session>,
-    ) -> Result<(Tasks, Vec<String>), String> {
+    ) -> Result<(Tasks, Vec<String>), LoadError> {
         let folder = self
             .files
             .folder(self.settings)
-            .map_err(|error| format!("the repository cannot be read: {error}"))?;
+            .map_err(|error| LoadError::Settings(format!("the repository cannot be read: {error}")))?;
         let append_command = |toml: &str| self.append_command(toml);
         let model =
             TaskModel { signature, folder: &folder, graph: self.graph, append_command: &append_command };
         guarded(|| Tasks::open(self.settings, model, analysis, session))?
-            .map_err(|error| self.source.tell(&error))
+            .map_err(|error| LoadError::Settings(self.source.tell(&error)))
     }
 
     /// Returns the shell command that appends `toml` to the version's settings, such that the cluster picks it up.
@@ -62,9 +62,12 @@ impl ScannedVersion<'_> {
 }
 
 /// Reads and checks the settings at a place in a repository.
-pub(crate) fn read_settings(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
+pub(crate) fn read_settings(root: &Path, place: &Path) -> Result<(Source, Settings), LoadError> {
     let (source, settings) = Source::read(root, place, schema())?;
-    settings.check(None).and_then(|()| check_sections(&settings)).map_err(|wrong| source.tell(&wrong))?;
+    settings
+        .check(None)
+        .and_then(|()| check_sections(&settings))
+        .map_err(|wrong| LoadError::Settings(source.tell(&wrong)))?;
     Ok((source, settings))
 }
 

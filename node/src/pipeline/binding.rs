@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use lineside_node_pipeline::{ModelFacts, Pipeline, PipelineError, Plan, StepModel};
 use lineside_node_repository::{
-    Files,
+    Files, LoadError,
     scan::ScannedModel,
     settings::{Settings, Source},
 };
@@ -34,7 +34,7 @@ pub(crate) trait StepSource {
     ///
     /// # Errors
     /// Returns why the model is unavailable.
-    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String>;
+    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, LoadError>;
 
     fn queue(&self) -> StepQueue;
 }
@@ -91,12 +91,18 @@ impl Definition {
     ///
     /// # Errors
     /// A model is not serving or is incompatible. The message has file and line.
-    pub(crate) fn bind(self: &Arc<Self>, source: &dyn StepSource) -> Result<BoundPipeline, String> {
+    pub(crate) fn bind(self: &Arc<Self>, source: &dyn StepSource) -> Result<BoundPipeline, LoadError> {
         let find = |step: &StepModel| {
             let found = source.find(&step.model, step.version);
-            found.and_then(usable).map_err(|reason| step_error(&self.source, step, &reason))
+            found.and_then(usable).map_err(|reason| step_error(&self.source, step, &reason.to_string()))
         };
-        let found = self.pipeline.models().iter().map(find).collect::<Result<Vec<_>, _>>()?;
+        let found = self
+            .pipeline
+            .models()
+            .iter()
+            .map(find)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(LoadError::Step)?;
         let queue = source.queue();
         let mut bound = BoundPipeline {
             definition: Arc::clone(self),
@@ -114,7 +120,9 @@ impl Definition {
             let binding = self.binding(&found, Some(rollout), &bound.queue).and_then(|binding| {
                 // Callers rely on the advertised signature, which is the stable binding's.
                 let is_same = binding.plan.signature() == bound.stable.plan.signature();
-                is_same.then_some(binding).ok_or_else(|| "it changes the inputs or outputs".to_owned())
+                is_same
+                    .then_some(binding)
+                    .ok_or_else(|| LoadError::Step("it changes the inputs or outputs".to_owned()))
             });
             let rollout = Arc::clone(rollout);
             match binding {
@@ -134,7 +142,7 @@ impl Definition {
         found: &[StepVersions],
         canary: Option<&Arc<RunningRollout>>,
         queue: &StepQueue,
-    ) -> Result<Arc<Binding>, String> {
+    ) -> Result<Arc<Binding>, LoadError> {
         let steps = found.iter().zip(self.pipeline.models()).map(|(found, step)| found.step(step, canary));
         let steps: Vec<_> = steps.collect();
         let facts: Vec<_> = steps.iter().map(|step| facts(&step.model)).collect();
@@ -145,7 +153,7 @@ impl Definition {
             // Name the versions: the file may be unchanged, and a new model version the cause.
             let ids: BTreeSet<_> = steps.iter().map(|step| &step.model.id).collect();
             let ids: Vec<_> = ids.iter().map(|id| format!("{} version {}", id.name, id.version)).collect();
-            self.source.at(line, &format!("{message} (with {})", ids.join(", ")))
+            LoadError::Step(self.source.at(line, &format!("{message} (with {})", ids.join(", "))))
         })?;
         let binding = Arc::new(Binding { plan: Arc::new(plan), steps });
         let mut session =
@@ -165,7 +173,7 @@ pub(crate) fn step_error(source: &Source, step: &StepModel, reason: &str) -> Str
 /// The error for a step whose model is a pipeline.
 pub(crate) const NESTED: &str = "that is a pipeline, and pipelines do not nest: copy its steps into this one";
 
-fn usable(found: StepVersions) -> Result<StepVersions, String> {
+fn usable(found: StepVersions) -> Result<StepVersions, LoadError> {
     let model = &found.stable;
     let reason = if model.pipeline.is_some() {
         NESTED
@@ -176,7 +184,7 @@ fn usable(found: StepVersions) -> Result<StepVersions, String> {
     } else {
         return Ok(found);
     };
-    Err(reason.to_owned())
+    Err(LoadError::Step(reason.to_owned()))
 }
 
 fn facts(model: &Model) -> ModelFacts {

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use lineside_node_repository::load_check::LoadCheck;
+use lineside_node_repository::{LoadError, load_check::LoadCheck};
 use lineside_testing::eventually;
 use lineside_wire::ModelState;
 
@@ -28,7 +28,11 @@ fn start_node(
 ) -> (TestNode, LoadCheck) {
     let check = LoadCheck::new(move |_, files| {
         let text = fs::read_to_string(&files["version/model.onnx"]).unwrap();
-        if may_be_loaded(&text) { Ok(()) } else { Err("nobody has signed it".to_owned()) }
+        if may_be_loaded(&text) {
+            Ok(())
+        } else {
+            Err(LoadError::Rejected("nobody has signed it".to_owned()))
+        }
     });
     let mut config = config(&workshop.models(), 1, 8);
     config.control = control.unwrap_or(config.control);

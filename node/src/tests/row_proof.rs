@@ -8,7 +8,7 @@ mod texts;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lineside_node_repository::{scan::analyze, settings::ModelLimits};
+use lineside_node_repository::{RowDependence, scan::analyze, settings::ModelLimits};
 use lineside_node_runtime::backend::{Backend as _, OnnxRuntime, Options, Session};
 use lineside_wire::{Datatype, Tensor};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -64,7 +64,8 @@ impl Judge {
                     }
                 }
                 // A later operator can move the rows back to the first axis, but never mends one that mixes them.
-                let can_be_proven = proof.err().is_none_or(|reason| reason.starts_with("the output"));
+                let can_be_proven =
+                    proof.err().is_none_or(|reason| reason.to_string().starts_with("the output"));
                 if can_be_proven && (1..=2000).contains(&whole.shape.elements()) {
                     next.keep_output(whole.shape.dims());
                     graph = next;
@@ -82,7 +83,7 @@ impl Judge {
         path
     }
 
-    fn prove(&self, mut graph: RandomGraph) -> Result<(), String> {
+    fn prove(&self, mut graph: RandomGraph) -> Result<(), RowDependence> {
         (self.misreading)(&mut graph);
         analyze(&self.save(&graph), &ModelLimits::default()).unwrap().1.row_proof
     }
@@ -109,19 +110,26 @@ fn inputs(graph: &RandomGraph, rng: &mut StdRng) -> Vec<Tensor> {
 }
 
 /// Runs the rows alone, split in two, and joined with others.
-fn compare(session: &mut dyn Session, inputs: &[Tensor], whole: &Tensor) -> Result<(), String> {
+fn compare(session: &mut dyn Session, inputs: &[Tensor], whole: &Tensor) -> Result<(), RowDependence> {
     let count = inputs[0].shape.dims()[0] as usize;
     let rows = |tensors: &[Tensor], count| split(tensors, &vec![1; count]).map_err(|error| error.to_string());
-    let (inputs, expected) = (rows(inputs, count)?, rows(std::slice::from_ref(whole), count)?);
+    let (inputs, expected) = (
+        rows(inputs, count).map_err(RowDependence::Sample)?,
+        rows(std::slice::from_ref(whole), count).map_err(RowDependence::Sample)?,
+    );
     let alone = (0..count).map(|row| row..row + 1);
     for batch in alone.chain([0..count / 2, count / 2..count, 1..2 * count]) {
         let picked: Vec<_> = batch.clone().map(|row| &inputs[row % count][..]).collect();
-        let outputs = session.run(&join(&picked).unwrap(), &[0]).map_err(|error| error.to_string())?;
-        for (row, actual) in batch.clone().zip(rows(&outputs, batch.len())?) {
+        let outputs = session
+            .run(&join(&picked).unwrap(), &[0])
+            .map_err(|error| RowDependence::Sample(error.to_string()))?;
+        for (row, actual) in batch.clone().zip(rows(&outputs, batch.len()).map_err(RowDependence::Sample)?) {
             let pair = [&actual[0], &expected[row % count][0]];
             let [actual, expected] = pair.map(|it| bytemuck::pod_collect_to_vec::<u8, f32>(&it.bytes));
             if pair[0].shape != pair[1].shape || !is_close(&actual, &expected) {
-                return Err(format!("row {row} of {batch:?} is {actual:?}, and was {expected:?}"));
+                return Err(RowDependence::Sample(format!(
+                    "row {row} of {batch:?} is {actual:?}, and was {expected:?}"
+                )));
             }
         }
     }
@@ -207,6 +215,6 @@ fn sample_models_and_exports_are_proven() {
     for folder in ["test/mlp/1", "test/table-classes", "test/reranker", "exported/image-labels"] {
         assert_eq!(proof(folder), Ok(()), "{folder}");
     }
-    assert!(proof("repository/part-finder/1").unwrap_err().ends_with("is fixed at 1"));
-    assert_eq!(proof("test/add-fails/1").unwrap_err(), "the operator \"ReduceMax\" may mix rows");
+    assert!(proof("repository/part-finder/1").unwrap_err().to_string().ends_with("is fixed at 1"));
+    assert_eq!(proof("test/add-fails/1").unwrap_err().to_string(), "the operator \"ReduceMax\" may mix rows");
 }

@@ -83,7 +83,8 @@ impl Bench {
         kept: Option<&Path>,
     ) -> Result<ValidationResult, String> {
         let library = if config.program.ends_with("env") { library() } else { PathBuf::new() };
-        let (_, settings) = Source::read(self.home.path(), &self.files.settings, &[])?;
+        let (_, settings) =
+            Source::read(self.home.path(), &self.files.settings, &[]).map_err(|error| error.to_string())?;
         let subject = ValidationTarget {
             settings: &settings,
             library: &library,
@@ -93,11 +94,11 @@ impl Bench {
             scanned: &self.scanned,
             kept,
         };
-        validate(config, &subject)
+        validate(config, &subject).map_err(|error| error.to_string())
     }
 
     fn refused(&self, config: &ValidationConfig) -> String {
-        self.run_validation(config, "lib 1", Some(self.home.path())).expect_err("no finding")
+        self.run_validation(config, "lib 1", Some(self.home.path())).expect_err("no finding").to_string()
     }
 }
 

@@ -99,7 +99,7 @@ impl Work<'_> {
                 let fault = self.panicked();
                 let took = self.taken.elapsed();
                 jobs.into_iter().for_each(|job| self.fail(job, &fault, &[], took));
-                BatchOutcome::Panicked(panic)
+                BatchOutcome::Panicked(panic.0)
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Runs a probe on a worker.
 
 use lineside_node_runtime::{
-    backend::{Session, guarded},
+    backend::{Panic, Session, guarded},
     measure,
 };
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ impl Work<'_> {
         session: &mut dyn Session,
         mut job: QueuedRequest,
         warm_up: &WarmUp,
-    ) -> Result<(), String> {
+    ) -> Result<(), Panic> {
         let WorkerResources { slot, canceller, instances, queue, .. } = self.resources;
         slot.begin([running(&job)]);
         canceller.wake_by(job.deadline);

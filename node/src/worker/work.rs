@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_node_runtime::backend::{RunError, Session, guarded};
+use lineside_node_runtime::backend::{Panic, RunError, Session, guarded};
 use lineside_node_tasks::{Run, TaskContext, TaskError};
 use lineside_wire::{Executed, Fault, FaultCode, InferResult, Parameter, RunReport, Tensor, into_payload};
 use tokio::time::Instant;
@@ -70,7 +70,7 @@ impl Work<'_> {
         mut self,
         session: &mut dyn Session,
         mut job: QueuedRequest,
-    ) -> Result<Option<QueuedRequest>, String> {
+    ) -> Result<Option<QueuedRequest>, Panic> {
         let WorkerResources { slot, canceller, instances, queue, .. } = self.resources;
         let mut begun = Instant::now();
         let check_active = || check_active(&job);

@@ -10,8 +10,9 @@ mod verdict;
 use std::sync::Arc;
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
-use lineside_wire::score_report::ScoreReport;
-use lineside_wire::{Fault, InferParams, ModelName, TaskOutput, TaskSpec, Tensor, task_kind};
+use lineside_wire::{
+    Fault, InferParams, ModelName, TaskOutput, TaskSpec, Tensor, score_report::ScoreReport, task_kind,
+};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::settings::Classify;

@@ -129,7 +129,7 @@ impl Handler for Embedder {
         let wanted = wanted(model, Task::Embed, &[Task::EMBEDDING, Task::TOKEN_COUNT], &params.outputs)?;
         let dimensions = whole(params, "dimensions", DIMENSIONS_MAX)?.map(|count| count as usize);
         if let Some(width) = self.width {
-            check_dimensions(dimensions, width).map_err(invalid)?;
+            check_dimensions(dimensions, width).map_err(|error| invalid(error.to_string()))?;
         }
         let by_default = flag(params, Task::TRUNCATE_DEFAULT)?.unwrap_or(true);
         let truncate = flag(params, "truncate")?.or(self.truncate).unwrap_or(by_default);
@@ -139,7 +139,7 @@ impl Handler for Embedder {
             Some(_) => return Err(invalid("the parameter prompt must be the name of a prompt".to_owned())),
         };
         let has_token_ids = which == 1;
-        let prompt = self.prompts.choose(name, has_token_ids).map_err(invalid)?;
+        let prompt = self.prompts.choose(name, has_token_ids).map_err(|error| invalid(error.to_string()))?;
         let sent =
             EmbedRequest { bytes: tensor.bytes, count, has_token_ids, prompt, truncate, dimensions, wanted };
         Ok(TaskRequest(Box::new(move |turn| self.run(&sent, turn))))
@@ -196,19 +196,20 @@ impl Embedder {
         turn.finish(|| response(&sent.wanted, &vectors, &sequences))
     }
 
-    fn sequence(&self, text: &[u8], sent: &EmbedRequest) -> Result<Sequence, String> {
+    fn sequence(&self, text: &[u8], sent: &EmbedRequest) -> Result<Sequence, TaskError> {
         let tokenizer = &self.model.tokenizer;
         let (sequence, is_truncated) = if sent.has_token_ids {
             let (ids, []) = text.as_chunks::<4>() else {
-                return Err("its tokens are not four bytes each".to_owned());
+                return Err(TaskError::Sent("its tokens are not four bytes each".to_owned()));
             };
             let ids: Vec<u32> = ids.iter().copied().map(u32::from_le_bytes).collect();
             tokenizer.given(&ids, self.check_token_ids)?
         } else {
-            let text = std::str::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())?;
+            let text =
+                std::str::from_utf8(text).map_err(|_| TaskError::Sent("it is not UTF-8".to_owned()))?;
             tokenizer.encode(&format!("{}{text}", sent.prompt.text), None)?
         };
-        if is_truncated && !sent.truncate { Err(tokenizer.too_long()) } else { Ok(sequence) }
+        if is_truncated && !sent.truncate { Err(TaskError::Sent(tokenizer.too_long())) } else { Ok(sequence) }
     }
 
     fn vector(&self, row: Row<'_>, sent: &EmbedRequest) -> Result<Vec<f32>, TaskError> {
@@ -221,9 +222,9 @@ impl Embedder {
             row.values.to_vec()
         };
         for step in &self.steps {
-            step.apply(&mut vector).map_err(TaskError::Outputs)?;
+            step.apply(&mut vector)?;
         }
-        check_dimensions(sent.dimensions, vector.len()).map_err(TaskError::Sent)?;
+        check_dimensions(sent.dimensions, vector.len())?;
         // OpenAI's `dimensions` applies before normalisation, the library's `truncate_dim` after it.
         vector.truncate(sent.dimensions.unwrap_or(usize::MAX));
         if self.normalize {
@@ -238,10 +239,10 @@ impl Embedder {
     }
 }
 
-fn check_dimensions(dimensions: Option<usize>, width: usize) -> Result<(), String> {
+fn check_dimensions(dimensions: Option<usize>, width: usize) -> Result<(), TaskError> {
     match dimensions {
         Some(count) if width < count => {
-            Err(format!("{count} dimensions were requested, but the model has {width}"))
+            Err(TaskError::Sent(format!("{count} dimensions were requested, but the model has {width}")))
         }
         _ => Ok(()),
     }

@@ -4,24 +4,23 @@ use lineside_node_runtime::backend::RunError;
 use lineside_wire::{Fault, FaultCode};
 
 /// Why a request that fits has no response.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskError {
     /// What was sent cannot be used.
+    #[error("{0}")]
     Sent(String),
     /// The scores pass the part, but its image is in doubt.
+    #[error("{}", .0.message)]
     Doubted(Fault),
     /// The model failed.
-    Run(RunError),
+    #[error(transparent)]
+    Run(#[from] RunError),
     /// The model's outputs are not what its settings say.
+    #[error("{0}")]
     Outputs(String),
     /// Nobody waits any more.
+    #[error("{}", .0.message)]
     Stopped(Fault),
-}
-
-impl From<RunError> for TaskError {
-    fn from(error: RunError) -> Self {
-        Self::Run(error)
-    }
 }
 
 pub(crate) fn invalid(text: String) -> Fault {

@@ -8,7 +8,9 @@ mod prediction;
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lineside_node_repository::{MODEL_BYTES_MAX, Signature, folder_of_graph, settings::ModelLimits};
+use lineside_node_repository::{
+    LoadError, MODEL_BYTES_MAX, Signature, folder_of_graph, settings::ModelLimits,
+};
 use lineside_node_runtime::backend::Session;
 use lineside_wire::{Datatype, ModelName, Tensor, TensorSpec, bytes_elements, bytes_tensor};
 use serde::Deserialize;
@@ -61,7 +63,7 @@ pub fn check(
     model: &Path,
     signature: &Signature,
     session: &mut dyn Session,
-) -> Result<(), String> {
+) -> Result<(), LoadError> {
     // Beside a model that is a single file lie other models.
     let Some(version) =
         model.parent().filter(|parent| Some(*parent) != fs::canonicalize(repository).ok().as_deref())
@@ -80,14 +82,18 @@ pub fn check(
     let files: BTreeSet<_> =
         files.filter(|file| file.extension().is_some_and(|ending| ending == "json")).collect();
     if files.len() > FILES_MAX {
-        return Err(format!("{DIRECTORY} has {} files: at most {FILES_MAX} are run", files.len()));
+        return Err(LoadError::Validation(format!(
+            "{DIRECTORY} has {} files: at most {FILES_MAX} are run",
+            files.len()
+        )));
     }
     for file in files {
         let told = |reason: String| {
             let file = file.file_name().unwrap_or_default().to_string_lossy();
             format!("{DIRECTORY}/{file}: {reason}")
         };
-        answer(&name, &file, signature, session).map_err(told)?;
+        answer(&name, &file, signature, session)
+            .map_err(|error| LoadError::Validation(told(error.to_string())))?;
     }
     Ok(())
 }
@@ -97,70 +103,77 @@ fn answer(
     file: &Path,
     signature: &Signature,
     session: &mut dyn Session,
-) -> Result<(), String> {
+) -> Result<(), LoadError> {
     let text = read(file)?;
-    let Golden { inputs, outputs, tolerance } = serde_json::from_slice(&text)
-        .map_err(|error| format!("expected a request and the outputs of its response: {error}"))?;
+    let Golden { inputs, outputs, tolerance } = serde_json::from_slice(&text).map_err(|error| {
+        LoadError::Validation(format!("expected a request and the outputs of its response: {error}"))
+    })?;
     let given = inputs.iter().map(|input| match &input.file {
         Some(name) => file_tensor(input, file, name).map_err(|reason| format!("the file {name:?}: {reason}")),
-        None => tensor(input, &signature.inputs),
+        None => tensor(input, &signature.inputs).map_err(|error| error.to_string()),
     });
-    let given = given.collect::<Result<Vec<_>, _>>()?;
+    let given = given.collect::<Result<Vec<_>, _>>().map_err(LoadError::Validation)?;
     let wanted: Vec<_> = outputs.iter().map(|output| output.name.clone()).collect();
     let has_file = inputs.iter().any(|input| input.file.is_some());
     let limits = ShapeLimits::new(&ModelLimits::default(), signature.inputs.iter()).with_binary(has_file);
-    let request = fitting(name, signature, &limits, given, &wanted).map_err(|fault| fault.message)?;
-    let answers = session.run(&request.inputs, &request.wanted).map_err(|error| error.to_string())?;
+    let request = fitting(name, signature, &limits, given, &wanted)
+        .map_err(|fault| LoadError::Validation(fault.message))?;
+    let answers = session.run(&request.inputs, &request.wanted).map_err(LoadError::validation)?;
     for (expected, answer) in outputs.iter().zip(&answers) {
         let compared = match prediction::expected(&expected.name, &expected.data) {
             Some(document) => prediction::compare(&document, answer, tolerance),
             None => compare(&tensor(expected, &signature.outputs)?, answer, tolerance),
         };
-        compared.map_err(|reason| format!("the output {:?} {reason}", expected.name))?;
+        compared
+            .map_err(|reason| LoadError::Validation(format!("the output {:?} {reason}", expected.name)))?;
     }
     Ok(())
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, String> {
-    let bytes = fs::metadata(file).map_err(|error| error.to_string())?.len();
+fn read(file: &Path) -> Result<Vec<u8>, LoadError> {
+    let bytes = fs::metadata(file).map_err(LoadError::validation)?.len();
     if bytes > FILE_BYTES_MAX.min(MODEL_BYTES_MAX) {
-        return Err(format!("it has {bytes} bytes: at most {FILE_BYTES_MAX} are read"));
+        return Err(LoadError::Validation(format!(
+            "it has {bytes} bytes: at most {FILE_BYTES_MAX} are read"
+        )));
     }
-    fs::read(file).map_err(|error| error.to_string())
+    fs::read(file).map_err(LoadError::validation)
 }
 
 /// The file `name` beside `json` as an input.
-fn file_tensor(golden: &GoldenTensor, json: &Path, name: &str) -> Result<Tensor, String> {
+fn file_tensor(golden: &GoldenTensor, json: &Path, name: &str) -> Result<Tensor, LoadError> {
     if !golden.data.is_null() {
-        return Err("its input also has data: keep one of them".to_owned());
+        return Err(LoadError::Validation("its input also has data: keep one of them".to_owned()));
     }
     let file = json.with_file_name(name);
     let is_plain = || fs::symlink_metadata(&file).is_ok_and(|metadata| metadata.is_file());
     if name.contains(['/', '\\']) || !is_plain() {
-        return Err(format!(
+        return Err(LoadError::Validation(format!(
             "there is no such file in {DIRECTORY}: copy it there, and name it without a path"
-        ));
+        )));
     }
-    let bytes = bytes_tensor([&read(&file)?[..]]).map_err(|error| error.to_string())?;
-    Tensor::new(golden.name.clone(), Datatype::Bytes, vec![1], bytes.into())
-        .map_err(|error| error.to_string())
+    let bytes = bytes_tensor([&read(&file)?[..]]).map_err(LoadError::validation)?;
+    Tensor::new(golden.name.clone(), Datatype::Bytes, vec![1], bytes.into()).map_err(LoadError::validation)
 }
 
 /// A tensor out of JSON. What its file does not say of it is as the model has it.
-fn tensor(golden: &GoldenTensor, specs: &[TensorSpec]) -> Result<Tensor, String> {
+fn tensor(golden: &GoldenTensor, specs: &[TensorSpec]) -> Result<Tensor, LoadError> {
     let GoldenTensor { name, datatype, shape, data, file } = golden;
     if data.is_null() || file.is_some() {
-        return Err(format!("{name:?} needs data; only an input can name a file instead"));
+        return Err(LoadError::Validation(format!(
+            "{name:?} needs data; only an input can name a file instead"
+        )));
     }
     let spec = specs.iter().find(|spec| spec.name == *name);
     let datatype = datatype.or_else(|| spec.map(|spec| spec.datatype));
-    let datatype = datatype.ok_or_else(|| format!("the model has no {name:?}"))?;
+    let datatype = datatype.ok_or_else(|| LoadError::Validation(format!("the model has no {name:?}")))?;
     let mut elements = Vec::new();
     flatten(data, &mut elements);
     let shape = shape.clone().unwrap_or_else(|| dims(data));
-    let bytes =
-        bytes(datatype, &elements).ok_or_else(|| format!("the data of {name:?} are not {datatype}"))?;
-    Tensor::new(name.clone(), datatype, shape, bytes.into()).map_err(|error| format!("{name:?}: {error}"))
+    let bytes = bytes(datatype, &elements)
+        .ok_or_else(|| LoadError::Validation(format!("the data of {name:?} are not {datatype}")))?;
+    Tensor::new(name.clone(), datatype, shape, bytes.into())
+        .map_err(|error| LoadError::Validation(format!("{name:?}: {error}")))
 }
 
 /// The elements in their order, however deep the arrays are.
@@ -213,10 +226,10 @@ fn bytes(datatype: Datatype, elements: &[&Value]) -> Option<Vec<u8>> {
     }
 }
 
-fn compare(expected: &Tensor, answer: &Tensor, tolerance: f32) -> Result<(), String> {
+fn compare(expected: &Tensor, answer: &Tensor, tolerance: f32) -> Result<(), LoadError> {
     let (wanted, given) = (expected.shape.dims(), answer.shape.dims());
     if wanted != given {
-        return Err(format!("has the shape {given:?}, and should have {wanted:?}"));
+        return Err(LoadError::Validation(format!("has the shape {given:?}, and should have {wanted:?}")));
     }
     let differs = |at: usize, given: &dyn std::fmt::Display, wanted: &dyn std::fmt::Display| {
         Err(format!("is {given} at index {at}, and should be {wanted}"))
@@ -225,7 +238,7 @@ fn compare(expected: &Tensor, answer: &Tensor, tolerance: f32) -> Result<(), Str
         // NaN is near to nothing.
         let is_near = |wanted: f32, given: f32| (wanted - given).abs() <= tolerance * wanted.abs().max(1.0);
         return match wanted.iter().zip(&given).position(|(wanted, given)| !is_near(*wanted, *given)) {
-            Some(at) => differs(at, &given[at], &wanted[at]),
+            Some(at) => differs(at, &given[at], &wanted[at]).map_err(LoadError::Validation),
             None => Ok(()),
         };
     }
@@ -242,7 +255,7 @@ fn compare(expected: &Tensor, answer: &Tensor, tolerance: f32) -> Result<(), Str
     };
     let (wanted, given) = (texts(expected), texts(answer));
     match wanted.iter().zip(&given).position(|(wanted, given)| wanted != given) {
-        Some(at) => differs(at, &given[at], &wanted[at]),
+        Some(at) => differs(at, &given[at], &wanted[at]).map_err(LoadError::Validation),
         None => Ok(()),
     }
 }

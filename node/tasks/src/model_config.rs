@@ -20,7 +20,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(
     file: &str,
     key: &'static str,
 ) -> Result<Option<T>, SettingError> {
-    let text = folder.find(file, BYTES_MAX).map_err(|reason| SettingError::new(key, reason))?;
+    let text = folder.find(file, BYTES_MAX).map_err(|reason| SettingError::new(key, reason.to_string()))?;
     let read = text.map(|text| parse(&text)).transpose();
     read.map_err(|error| SettingError::new(key, format!("{file}: {error}")))
 }

@@ -54,12 +54,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{
     Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
     bytes_tensor,
     doubt::{Doubt, Doubts, Warning},
     prediction::Prediction,
+    score_report::ScoreReport,
     task_kind,
 };
 
@@ -378,18 +378,18 @@ impl Predictor {
         let threads = turn.threads();
         let ((inputs, placement), doubts) = turn.prepare_within_budget(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-            let file = DecodedImage::decode(element.slice_ref(files[0])).map_err(TaskError::Sent)?;
+            let file = DecodedImage::decode(element.slice_ref(files[0]))?;
             let (decoded, warnings) = self.frame(&file, self.pass.is_some())?;
             let [width, height] = decoded.size();
             let image = decoded.crop([0, 0, width, height], self.input.is_gray());
             let image_check = self.image_check.as_ref().map(|check| check.check(&image));
             self.input.tensors(&image, threads).map(|tensors| (tensors, Doubts { image_check, warnings }))
         })?;
-        self.taught.check_view([placement.x.image, placement.y.image]).map_err(TaskError::Sent)?;
+        self.taught.check_view([placement.x.image, placement.y.image])?;
         let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {
             let outputs = numbers(&outputs)?;
-            let prediction = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
+            let prediction = self.decode(&outputs, &placement, options)?;
             doubts
                 .confirm(self.pass.is_some() && prediction.verdict == self.pass)
                 .map_err(TaskError::Doubted)?;
@@ -400,7 +400,7 @@ impl Predictor {
 
     /// The whole image as the model gets it, with the warnings about it. `is_judged`: a verdict may depend on the result.
     fn frame(&self, file: &DecodedImage, is_judged: bool) -> Result<(DecodedImage, Vec<Warning>), TaskError> {
-        let image = file.at_depth(self.bit_depth).map_err(TaskError::Sent)?;
+        let image = file.at_depth(self.bit_depth)?;
         // A taught model and an image check know how good images look.
         let is_open = is_judged && self.image_check.is_none() && self.taught.framing.is_none();
         let is_meant_dark = self.bit_depth == Some(*BIT_DEPTHS.end()) && file.is_shallow();
@@ -434,9 +434,9 @@ impl Predictor {
         outputs: &[Output],
         placement: &Placement,
         options: Options,
-    ) -> Result<Prediction<f32>, String> {
+    ) -> Result<Prediction<f32>, TaskError> {
         if outputs.len() != self.outputs.len() {
-            return Err("outputs are missing".to_owned());
+            return Err(TaskError::Outputs("outputs are missing".to_owned()));
         }
         match &self.decoder {
             Decoder::Classification(classifier) => classifier.decode(&outputs[0], &self.labels, options),
@@ -458,6 +458,6 @@ fn numbers(outputs: &[Tensor]) -> Result<Vec<Output>, TaskError> {
 }
 
 #[cfg(test)]
-fn parsed(prediction: Result<Prediction<f32>, String>) -> serde_json::Value {
+fn parsed(prediction: Result<Prediction<f32>, TaskError>) -> serde_json::Value {
     serde_json::from_slice(&prediction.unwrap().to_json()).unwrap()
 }

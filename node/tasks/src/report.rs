@@ -4,9 +4,9 @@
 //! parameters of the response.
 
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{
     Datatype, Fault, InferParams, InvalidTensor, Parameter, Parameters, Tensor, score_report,
+    score_report::ScoreReport,
 };
 
 use crate::{

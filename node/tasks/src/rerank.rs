@@ -249,7 +249,7 @@ impl Reranker {
             let ids = tokenizer.ids(text)?;
             match tokenizer.sequence(&query, Some(truncated(&ids, tokens_max, side)), side)? {
                 (_, true) if request.truncate == Some(false) => {
-                    Err(format!("with the query, {}", tokenizer.too_long()))
+                    Err(TaskError::Sent(format!("with the query, {}", tokenizer.too_long())))
                 }
                 (pair, _) => Ok(pair),
             }

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use lineside_node_repository::scan::FinalActivation;
+use lineside_node_repository::{LoadError, scan::FinalActivation};
 use serde::{Deserialize, Serialize};
 
 /// How far a probability may lie outside 0 to 1: a step of an output that is quantised to 8 bits, twice.
@@ -41,13 +41,13 @@ impl Activation {
 impl Scoring {
     /// # Errors
     /// The settings state another activation than the one that the graph ends with.
-    pub(crate) fn new(stated: Activation, graph: Option<FinalActivation>) -> Result<Self, String> {
+    pub(crate) fn new(stated: Activation, graph: Option<FinalActivation>) -> Result<Self, LoadError> {
         let activation = Activation::of_graph(graph).unwrap_or(stated);
         if stated != Activation::None && stated != activation {
             let [graph, stated] = [activation, stated].map(|it| format!("{it:?}").to_lowercase());
-            return Err(format!(
+            return Err(LoadError::Settings(format!(
                 "the graph ends with a {graph}, so its scores take no {stated}: remove the key"
-            ));
+            )));
         }
         Ok(Self { activation, is_in_graph: graph.is_some() })
     }

@@ -28,10 +28,11 @@ use std::sync::Arc;
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::chunks::{Progress, TableChunk};
 use lineside_wire::{
     Datatype, Fault, InferParams, ModelName, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
-    bytes_tensor, task_kind,
+    bytes_tensor,
+    chunks::{Progress, TableChunk},
+    task_kind,
 };
 use tokio::time::Instant;
 
@@ -179,7 +180,7 @@ impl TableHandler {
             )));
         }
         let begun = time.map(|time| (Instant::now(), time));
-        let table = turn.prepare(|| self.read(request)).map_err(TaskError::Sent)?;
+        let table = turn.prepare(|| self.read(request))?;
         let until = begun.map(|(begun, time)| {
             Instant::now() + (begun.elapsed() * READING_TIMES).clamp(time, time * READING_TIMES)
         });
@@ -207,8 +208,9 @@ impl TableHandler {
         Ok(outputs)
     }
 
-    fn read(&self, request: &TableRequest) -> Result<Vec<Row>, String> {
-        let elements = bytes_elements(&request.document.bytes, 1).map_err(|error| error.to_string())?;
+    fn read(&self, request: &TableRequest) -> Result<Vec<Row>, TaskError> {
+        let elements =
+            bytes_elements(&request.document.bytes, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
         let mut rows =
             document::read(elements[0], &request.content_type, &self.inputs.columns, self.decimal)?;
         for row in &mut rows {

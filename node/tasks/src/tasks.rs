@@ -201,7 +201,8 @@ impl Tasks {
         image: Arc<DecodedImage>,
         regions: Vec<[u32; 4]>,
     ) -> Result<Request, Fault> {
-        let regions = predict::Regions::new(image, regions, self.batch_size).map_err(invalid)?;
+        let regions = predict::Regions::new(image, regions, self.batch_size)
+            .map_err(|error| invalid(error.to_string()))?;
         let own = self.loaded.iter().find(|own| own.section == TaskInfo::PREDICT);
         let request = own.and_then(|own| regions.into_request(Arc::clone(&own.handler)));
         request.map(Request::Task).ok_or_else(|| {

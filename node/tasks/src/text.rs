@@ -95,7 +95,7 @@ impl TextModel {
         let files = TextFiles::read(model.folder, keys)?;
         let tokenizer =
             TextTokenizer::new(&settings.tokenizer_file(model.folder)?, settings, &files.tokenizer)
-                .map_err(|reason| SettingError::new(keys.tokenizer, reason))?;
+                .map_err(|reason| SettingError::new(keys.tokenizer, reason.to_string()))?;
         // Only a model that pools by itself can depend on the side. For others, padding on the right gives each token
         // the position that it has in a batch of one.
         let pools = model.signature.outputs[output].shape.len() == 2;
@@ -243,7 +243,7 @@ pub(crate) fn prepare_each<T, U>(
     texts: &[T],
     noun: &str,
     turn: &mut TaskContext<'_>,
-    mut prepare: impl FnMut(&T) -> Result<U, String>,
+    mut prepare: impl FnMut(&T) -> Result<U, TaskError>,
 ) -> Result<Vec<U>, TaskError> {
     let one = |(at, text)| {
         turn.still_wanted()?;

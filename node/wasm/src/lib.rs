@@ -82,7 +82,7 @@ impl WasmModel {
             return Err(format!("the module is larger than {mib} MiB: optimize and strip it").into());
         }
         let checked = guarded(|| {
-            let module = module::compile(bytes)?;
+            let module = module::compile(bytes).map_err(|error| error.to_string())?;
             Instance::new(&module, &settings, &StopFlag::default()).map_err(|error| error.to_string())?;
             Ok::<_, String>(module)
         });

@@ -1,6 +1,6 @@
 //! Validates and compiles a module.
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use wasmi::{CompilationMode, Config, EnforcedLimits, Engine, Module};
 
 /// Deepest nesting of calls. The frames are on the heap, not on the thread's stack.
@@ -13,20 +13,20 @@ const VALUE_STACK_BYTES_MAX: usize = 1 << 20;
 const IMPORTS_NAMED_MAX: usize = 5;
 const QUOTED_CHARS_MAX: usize = 200;
 
-pub(crate) fn compile(bytes: &[u8]) -> Result<Module, String> {
+pub(crate) fn compile(bytes: &[u8]) -> Result<Module, LoadError> {
     if !bytes.starts_with(b"\0asm") {
-        return Err(
+        return Err(LoadError::Runtime(
             "the file is not a WebAssembly module in the binary format: compile it, or copy it again"
                 .to_owned(),
-        );
+        ));
     }
     // An engine frees code only when it is dropped, so each module has its own.
     let module = Module::new(&Engine::new(&config()), bytes).map_err(|error| {
-        format!(
-            "the WebAssembly module is rejected: {}; build a binary core module for wasm32, without SIMD, threads \
-             or exceptions",
+        LoadError::Runtime(format!(
+            "the WebAssembly module is rejected: {}; build a binary core module for wasm32, without SIMD, \
+                 threads or exceptions",
             clipped(&error.to_string(), QUOTED_CHARS_MAX)
-        )
+        ))
     })?;
     let name = |text: &str| clipped(text, QUOTED_CHARS_MAX).escape_debug().to_string();
     let imports: Vec<String> = (module.imports().take(IMPORTS_NAMED_MAX))
@@ -35,11 +35,11 @@ pub(crate) fn compile(bytes: &[u8]) -> Result<Module, String> {
     if imports.is_empty() {
         return Ok(module);
     }
-    Err(format!(
+    Err(LoadError::Runtime(format!(
         "the module imports {}, but no import is provided, so no WASI either: build it for a freestanding target, \
          as docs/guides/webassembly.md shows",
         imports.join(", ")
-    ))
+    )))
 }
 
 fn config() -> Config {

@@ -64,7 +64,7 @@ impl Camera {
                 driver::run(&config, &for_thread, stopped);
                 for_thread.released.notify_one();
             })
-            .inspect_err(|error| shared.fail(CameraError::Down(format!("cannot start a thread: {error}"))));
+            .inspect_err(|error| shared.fail(CameraError::down(format!("cannot start a thread: {error}"))));
         let stop = Mutex::new(thread.is_ok().then_some(stop));
         Self { shared, worker: Arc::new(Worker { stop, thread: thread.ok() }) }
     }
@@ -83,10 +83,7 @@ impl Camera {
     /// # Errors
     /// The camera does not deliver now, or stops delivering before that image.
     pub async fn frame_after(&self, after: Instant) -> Result<Frame, CameraError> {
-        self.shared
-            .request(after)
-            .await
-            .unwrap_or_else(|_| Err(CameraError::Down("it was stopped".to_owned())))
+        self.shared.request(after).await.unwrap_or_else(|_| Err(CameraError::down("it was stopped")))
     }
 
     /// Waits for the next image of a per-part camera. Cancel safe.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::{
-    Splitter,
+    DownCause, Splitter,
     error::CameraError,
     frame::Frame,
     pace::Pace,
@@ -114,5 +114,7 @@ async fn until(instant: Option<Instant>) -> Option<()> {
 }
 
 fn split(splitter: &mut Splitter, chunk: &[u8]) -> Result<Vec<Frame>, CameraError> {
-    splitter.push(chunk, Instant::now().into_std()).map_err(|error| CameraError::Down(error.to_string()))
+    splitter
+        .push(chunk, Instant::now().into_std())
+        .map_err(|error| CameraError::Down(DownCause::NotAnImage, error.to_string()))
 }

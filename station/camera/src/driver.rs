@@ -33,7 +33,7 @@ const PASSWORD_POLL: Duration = Duration::from_secs(1);
 pub(crate) fn run(config: &CameraConfig, shared: &Shared, stopped: oneshot::Receiver<()>) {
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return shared.fail(CameraError::Down(format!("cannot start a runtime: {error}"))),
+        Err(error) => return shared.fail(CameraError::down(format!("cannot start a runtime: {error}"))),
     };
     runtime.block_on(async {
         tokio::select! {
@@ -110,7 +110,7 @@ fn password_written(config: &CameraConfig) -> Option<SystemTime> {
 }
 
 async fn read(config: &CameraConfig, shared: &Shared) -> Result<Infallible, CameraError> {
-    match config.source().map_err(|(why, remedy)| CameraError::Down(format!("{why}: {remedy}")))? {
+    match config.source().map_err(|(why, remedy)| CameraError::down(format!("{why}: {remedy}")))? {
         Source::Web(url) => web::read(url, config, shared).await,
         Source::Rtsp(url) => {
             let Err(error) = program::read(ffmpeg::rtsp(url.clone(), config)?, config, shared).await;

@@ -28,7 +28,7 @@ const RTSP_PROTOCOLS: &str = "rtsp,rtsps,rtp,tcp,tls";
 
 pub(crate) fn device(path: &str, config: &CameraConfig) -> Result<Program, CameraError> {
     File::open(path).map_err(|error| {
-        CameraError::Down(format!(
+        CameraError::down(format!(
             "cannot open {path}: {error}; check the cable and the group video. The systemd service sees devices only \
              with the drop-in station.conf"
         ))

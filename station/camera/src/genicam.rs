@@ -111,14 +111,14 @@ impl Session<'_> {
                 }
             }
             // No part waits for the test: an exposure after it could show a later part.
-            shared.update(|feed| feed.drop_frame(CameraError::Down(RETESTING.to_owned())));
+            shared.update(|feed| feed.drop_frame(CameraError::down(RETESTING)));
             camera.test_again().await?;
             shared.update(Feed::recover);
         }
     }
 
     async fn free_run(&mut self) -> Result<Infallible, CameraError> {
-        let (mut stream, mut silence) = (FreeRun::default(), CameraError::Down(NO_FRAME.to_owned()));
+        let (mut stream, mut silence) = (FreeRun::default(), CameraError::down(NO_FRAME));
         let mut deadline = Instant::now() + self.timeout;
         loop {
             // A timeout never fires while frames are ready.

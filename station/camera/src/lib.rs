@@ -38,7 +38,7 @@ mod web;
 
 pub use camera::Camera;
 pub use config::{CameraConfig, CameraMode, TIMEOUTS};
-pub use error::CameraError;
+pub use error::{CameraError, DownCause};
 pub use feed::{Health, Loss};
 #[doc(hidden)]
 pub use ffmpeg::log::fuzz_log;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Camera, CameraConfig, CameraError, Frame, config::Source, rtsp};
+use crate::{Camera, CameraConfig, CameraError, DownCause, Frame, config::Source, rtsp};
 
 /// Longest wait for an image. An RTSP stream begins at its next key frame.
 const TEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -46,21 +46,6 @@ pub enum TestFailure {
     MissingSoftware,
 }
 
-/// Words of this crate's messages, and what they mean.
-const MARKS: [(&str, TestFailure); 11] = [
-    (CameraError::WRONG_CLOCK, TestFailure::NoImage),
-    ("camera_password_file", TestFailure::Login),
-    ("set camera_user", TestFailure::Login),
-    ("Digest authentication", TestFailure::Login),
-    ("certificate", TestFailure::Certificate),
-    ("it responds with 3", TestFailure::Redirect),
-    ("it responds with", TestFailure::NotAnImage),
-    ("image", TestFailure::NotAnImage),
-    ("404 Not Found", TestFailure::NotAnImage),
-    ("cannot run", TestFailure::MissingSoftware),
-    ("libaravis", TestFailure::MissingSoftware),
-];
-
 impl TestFailure {
     /// Its stable name.
     #[must_use]
@@ -80,9 +65,15 @@ impl TestFailure {
 
     fn of(error: &CameraError) -> Self {
         match error {
-            CameraError::Down(why) => {
-                MARKS.iter().find(|(mark, _)| why.contains(mark)).map_or(Self::Unreachable, |(_, kind)| *kind)
-            }
+            CameraError::Down(cause, _) => match cause {
+                DownCause::MissingSoftware => Self::MissingSoftware,
+                DownCause::Login => Self::Login,
+                DownCause::Certificate => Self::Certificate,
+                DownCause::Redirect => Self::Redirect,
+                DownCause::NotAnImage => Self::NotAnImage,
+                DownCause::WrongClock => Self::NoImage,
+                DownCause::NotOpened | DownCause::Taken | DownCause::Other => Self::Unreachable,
+            },
             CameraError::LoginRejected(_) => Self::Login,
             CameraError::Frozen => Self::Frozen,
             CameraError::Starting

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    CameraConfig, CameraMode, Splitter,
+    CameraConfig, CameraMode, DownCause, Splitter,
     drain::{self, Chunks},
     error::CameraError,
     ffmpeg::log::{Line, Log, without_context},
@@ -70,10 +70,10 @@ pub(crate) async fn read(
     #[cfg(unix)]
     command.process_group(0);
     let mut child = command.kill_on_drop(true).spawn().map_err(|error| {
-        CameraError::Down(format!(
-            "cannot run {}: {error}; install it on this machine",
-            redact(&program.name)
-        ))
+        CameraError::Down(
+            DownCause::MissingSoftware,
+            format!("cannot run {}: {error}; install it on this machine", redact(&program.name)),
+        )
     })?;
     let mut stdin = child.stdin.take().expect("it is piped");
     let mut running = Running {
@@ -124,7 +124,7 @@ impl Chunks for Running<'_> {
             tokio::select! {
                 read = self.stdout.read_buf(&mut chunk) => return match read {
                     Ok(1..) => Ok(chunk.freeze()),
-                    Ok(0) | Err(_) => Err(CameraError::Down(self.describe_end().await)),
+                    Ok(0) | Err(_) => Err(CameraError::of_program(self.describe_end().await)),
                 },
                 line = self.stderr.read_line(), if self.stderr.is_open => self.take_line(line)?,
             }
@@ -134,7 +134,7 @@ impl Chunks for Running<'_> {
     async fn next_info(&mut self) -> Result<Option<FrameInfo>, CameraError> {
         while self.program.is_ffmpeg && self.infos.is_empty() {
             if !self.stderr.is_open {
-                return Err(CameraError::Down(self.describe_end().await));
+                return Err(CameraError::of_program(self.describe_end().await));
             }
             let line = self.stderr.read_line().await;
             self.take_line(line)?;
@@ -154,9 +154,9 @@ impl Running<'_> {
         match line {
             Line::Frame(info) if self.infos.len() < INFOS_MAX => self.infos.push_back(info),
             Line::Frame(_) => {
-                return Err(CameraError::Down("ffmpeg decodes frames, but writes none".to_owned()));
+                return Err(CameraError::down("ffmpeg decodes frames, but writes none"));
             }
-            Line::Fatal(why) => return Err(CameraError::Down(why)),
+            Line::Fatal(why) => return Err(CameraError::of_program(why)),
             Line::Error(text) => {
                 if self.errors.len() == LINES_MAX {
                     self.errors.pop_front();

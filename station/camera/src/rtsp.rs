@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    CameraConfig,
+    CameraConfig, DownCause,
     error::CameraError,
     secret::{has_credentials, set_login},
 };
@@ -25,15 +25,16 @@ const HEAD_BYTES_MAX: u64 = 8192;
 
 /// Replaces ffmpeg's error if it is about the login.
 pub(crate) async fn explain(error: CameraError, mut url: Url, config: &CameraConfig) -> CameraError {
-    let CameraError::Down(why) = &error else { return error };
+    let CameraError::Down(_, why) = &error else { return error };
     let Some(status) = ["401 Unauthorized", "403 Forbidden"].into_iter().find(|status| why.contains(status))
     else {
         return error;
     };
     if !has_credentials(&url, config) {
-        return CameraError::Down(format!(
-            "it responds with {status}; set camera_user and camera_password_file"
-        ));
+        return CameraError::Down(
+            DownCause::Login,
+            format!("it responds with {status}; set camera_user and camera_password_file"),
+        );
     }
     set_login(&mut url, "", None);
     let remedy = match timeout(CHALLENGE_TIMEOUT, offers_sha(&url)).await.ok().flatten() {

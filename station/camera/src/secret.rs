@@ -3,7 +3,7 @@
 use lineside_http::Url;
 use percent_encoding::percent_decode_str;
 
-use crate::{CameraConfig, error::CameraError};
+use crate::{CameraConfig, DownCause, error::CameraError};
 
 /// What precedes a secret behind the host: cameras take their password in the query, and some in the path.
 const SECRET_MARKS: [&str; 12] = [
@@ -60,8 +60,9 @@ impl Login {
     /// Moves the login out of the URL, or reads that of the settings.
     pub(crate) fn take(url: &mut Url, config: &CameraConfig) -> Result<Option<Self>, CameraError> {
         if let (Some(user), Some(path)) = (&config.user, &config.password_file) {
-            let text = lineside_disk::secret::read(path)
-                .map_err(|why| CameraError::Down(format!("camera_password_file {} {why}", path.display())))?;
+            let text = lineside_disk::secret::read(path).map_err(|why| {
+                CameraError::Down(DownCause::Login, format!("camera_password_file {} {why}", path.display()))
+            })?;
             let password = text.lines().next().unwrap_or_default().to_owned();
             return Ok(Some(Self { user: user.clone(), password }));
         }

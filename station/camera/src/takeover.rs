@@ -2,10 +2,10 @@
 
 use std::{mem, time::Duration};
 
-use lineside_station_genicam::{NOT_OPENED, Role, Settings, TAKEN};
+use lineside_station_genicam::{Role, Settings};
 use tokio::time::{Instant, sleep};
 
-use crate::{error::CameraError, genicam, retry::Backoff, shared_feed::Shared};
+use crate::{DownCause, error::CameraError, genicam, retry::Backoff, shared_feed::Shared};
 
 /// For how long after an activation the other member may still control the camera. If that member is gone, the camera
 /// frees itself after its heartbeat timeout, mostly 3 s.
@@ -63,8 +63,7 @@ async fn control(settings: &Settings, timeout: Duration, fault: &mut Option<Came
         let id = address.map_or_else(|| settings.id.clone(), |address| address.to_string());
         let settings = Settings { id, role: Role::Active, ..settings.clone() };
         let Err(error) = genicam::read(&settings, timeout, shared).await;
-        let begins = |start: &str| matches!(&error, CameraError::Down(why) if why.starts_with(start));
-        if begins(TAKEN) && Instant::now() < takeover_end {
+        if matches!(error, CameraError::Down(DownCause::Taken, _)) && Instant::now() < takeover_end {
             sleep(TAKEOVER_RETRY).await;
             continue;
         }
@@ -73,7 +72,8 @@ async fn control(settings: &Settings, timeout: Duration, fault: &mut Option<Came
         if has_delivered {
             backoff.succeed();
         }
-        *fault = (!has_delivered && !begins(NOT_OPENED)).then(|| error.clone());
+        *fault = (!has_delivered && !matches!(error, CameraError::Down(DownCause::NotOpened, _)))
+            .then(|| error.clone());
         shared.fail(error);
         sleep(backoff.after_failure()).await;
         shared.feed().restarts += 1;
@@ -119,11 +119,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_fault_that_no_check_can_see_outlasts_the_release() {
-        let (shared, cable) = (delivering(), CameraError::Down("check its cable".to_owned()));
+        let (shared, cable) = (delivering(), CameraError::down("check its cable"));
         shared.fail(cable.clone());
         assert_eq!((deactivate(None, &shared), shared.health().error), (None, Some(cable)));
 
-        let rejected = Some(CameraError::Down("it rejects camera_gain".to_owned()));
+        let rejected = Some(CameraError::down("it rejects camera_gain"));
         assert_eq!(deactivate(rejected.clone(), &shared), rejected);
 
         let (shared, incomplete) = (delivering(), Some(CameraError::Incomplete(String::new())));

@@ -12,7 +12,7 @@ use lineside_http::{ClientOptions, RequestBody, SendError, ServiceClient, Servic
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
-    CameraConfig, Splitter,
+    CameraConfig, DownCause, Splitter,
     drain::{self, Chunks},
     error::CameraError,
     frame::Frame,
@@ -42,7 +42,7 @@ pub(crate) async fn read(
         Some(file) => ServiceClient::for_device(file),
         None => ServiceClient::new(ClientOptions::default(), url.scheme() == "https"),
     };
-    let client = client.map_err(CameraError::Down)?;
+    let client = client.map_err(|error| CameraError::Down(DownCause::Certificate, error.to_string()))?;
     let mut session = Session { client, url, login, has_credentials, challenge: None };
     loop {
         shared.feed().watchdog.expect_image(Instant::now().into_std());
@@ -112,9 +112,15 @@ impl Session {
                 return Err(CameraError::LoginRejected(failure("check camera_user and the password")));
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                return Err(down(&failure("set camera_user and camera_password_file")));
+                return Err(CameraError::Down(
+                    DownCause::Login,
+                    failure("set camera_user and camera_password_file"),
+                ));
             }
-            _ => return Err(down(&failure("check the URL"))),
+            status => {
+                let cause = if status.is_redirection() { DownCause::Redirect } else { DownCause::NotAnImage };
+                return Err(CameraError::Down(cause, failure("check the URL")));
+            }
         }
         let headers = response.take_headers();
         let media_type = headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes().to_ascii_lowercase());
@@ -124,7 +130,9 @@ impl Session {
         let mut splitter = Splitter::images();
         loop {
             let frames = splitter.push(&response.next().await?, requested);
-            if let Some(frame) = frames.map_err(|error| CameraError::Down(error.to_string()))?.pop() {
+            if let Some(frame) =
+                frames.map_err(|error| CameraError::Down(DownCause::NotAnImage, error.to_string()))?.pop()
+            {
                 return Ok(Content::Snapshot(frame));
             }
         }
@@ -144,8 +152,8 @@ impl Session {
                 .respond(&request)
                 .ok()
                 .and_then(|value| HeaderValue::try_from(value.into_bytes()).ok());
-            let mut value =
-                value.ok_or_else(|| down("its login cannot be sent; use a user name in ASCII"))?;
+            let mut value = value
+                .ok_or_else(|| CameraError::down("its login cannot be sent; use a user name in ASCII"))?;
             value.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, value);
         }
@@ -164,10 +172,9 @@ impl Session {
 
 impl Chunks for ServiceResponse {
     async fn next(&mut self) -> Result<Bytes, CameraError> {
-        self.chunk()
-            .await
-            .map_err(send_error)?
-            .ok_or_else(|| down("its response ended before the next image"))
+        self.chunk().await.map_err(send_error)?.ok_or_else(|| {
+            CameraError::Down(DownCause::NotAnImage, "its response ended before the next image".to_owned())
+        })
     }
 }
 
@@ -175,7 +182,12 @@ impl Chunks for ServiceResponse {
 fn challenge(headers: &HeaderMap) -> Result<PasswordClient, CameraError> {
     let offers = headers.get_all(header::WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
     let client = offers.fold(PasswordClient::builder(), |builder, offer| builder.challenges(offer)).build();
-    client.map_err(|_| down("it asks for neither Basic nor Digest authentication; turn one of them on"))
+    client.map_err(|_| {
+        CameraError::Down(
+            DownCause::Login,
+            "it asks for neither Basic nor Digest authentication; turn one of them on".to_owned(),
+        )
+    })
 }
 
 /// What `http-auth` must get as the body of a request that has none. With any body it chooses `auth-int`, and puts the
@@ -193,15 +205,12 @@ fn body_hash(client: &PasswordClient) -> Option<&'static str> {
 
 fn send_error(error: SendError) -> CameraError {
     match error {
-        SendError::Connect(why) if why.contains("certificate") => down(&format!(
-            "cannot connect: {why}; save its certificate, or that of its CA, as camera_ca_file"
-        )),
-        SendError::Connect(why) => down(&format!("cannot connect: {why}")),
-        SendError::LinkDown => down("it no longer acknowledges packets"),
-        SendError::Broken(why) => down(&format!("the connection broke: {why}")),
+        SendError::Certificate { cause: why, .. } => CameraError::Down(
+            DownCause::Certificate,
+            format!("cannot connect: {why}; save its certificate, or that of its CA, as camera_ca_file"),
+        ),
+        SendError::Connect(why) => CameraError::down(format!("cannot connect: {why}")),
+        SendError::LinkDown => CameraError::down("it no longer acknowledges packets"),
+        SendError::Broken(why) => CameraError::down(format!("the connection broke: {why}")),
     }
-}
-
-fn down(why: &str) -> CameraError {
-    CameraError::Down(why.to_owned())
 }

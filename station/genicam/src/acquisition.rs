@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::{
-    ALIVE, FrameHeader, Message, Role, Settings, Trigger,
+    ALIVE, Failure, FrameHeader, Message, Role, Settings, Trigger,
     aravis::{Buffer, Camera, Command, Stream},
     counter::FrameCounter,
     pixels::{Format, Layout},
@@ -108,7 +108,7 @@ impl Station<'_> {
     }
 
     /// Ends both threads, and the stream of messages.
-    fn end(&self, outcome: Result<(), String>) {
+    fn end(&self, outcome: Result<(), Failure>) {
         if let Err(why) = outcome {
             self.send(&Message::Failed(why), &[]);
         }
@@ -117,11 +117,13 @@ impl Station<'_> {
     }
 }
 
-fn check(id: &str, station: &Station<'_>) -> Result<(), String> {
+fn check(id: &str, station: &Station<'_>) -> Result<(), Failure> {
     let address = presence::find(id)?;
     while !station.is_done.load(Relaxed) {
         presence::read_name(address).map_err(|why| {
-            format!("it does not respond at {address} ({why}); check its cable and its power")
+            Failure::Device(format!(
+                "it does not respond at {address} ({why}); check its cable and its power"
+            ))
         })?;
         station.send(&Message::Found(address), &[]);
         thread::sleep(station.ping_interval);
@@ -134,11 +136,11 @@ fn acquire(
     settings: &Settings,
     requests: &mut BufReader<&UnixStream>,
     station: &Station<'_>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let (layout, payload) = setup::apply(camera, settings)?;
     let mode = camera.get(TRIGGER_MODE).ok().filter(|_| settings.trigger != Trigger::FreeRun);
     let socket_bytes = (SOCKET_FRAMES * payload).max(SOCKET_BYTES_MIN);
-    let not_started = |why| format!("it does not start its stream ({why})");
+    let not_started = |why| Failure::Device(format!("it does not start its stream ({why})"));
     let stream = camera.stream(BUFFERS, payload, socket_bytes as i32).map_err(not_started)?;
     camera.execute(Command::Start).map_err(not_started)?;
     let size = [layout.width as u32, layout.height as u32];
@@ -156,8 +158,9 @@ fn control(
     mode: Option<&str>,
     requests: &mut BufReader<&UnixStream>,
     station: &Station<'_>,
-) -> Result<(), String> {
-    let silent = |why| format!("it has stopped responding ({why}); check its cable and its power");
+) -> Result<(), Failure> {
+    let silent =
+        |why| Failure::Device(format!("it has stopped responding ({why}); check its cable and its power"));
     // Pings measure the member's silence, since neither a pause of the whole machine nor a step of its clock is one.
     let (mut pinged, mut unanswered, mut request) = (wall_clock(), 0_u32, [0_u8]);
     while !station.is_done.load(Relaxed) {
@@ -180,15 +183,15 @@ fn control(
         // Also if the clock was set back.
         if !wall_clock().duration_since(pinged).is_ok_and(|since| since < station.ping_interval) {
             if station.ping_interval * unanswered >= station.silence_max {
-                return Err(
-                    "it was released, since this member was frozen or overloaded for seconds".to_owned()
-                );
+                return Err(Failure::Device(
+                    "it was released, since this member was frozen or overloaded for seconds".to_owned(),
+                ));
             }
             camera.ping().map_err(silent)?;
             if !camera.is_controlled() {
-                return Err(
-                    "it has restarted, or was cut off for seconds; check its cable and its power".to_owned()
-                );
+                return Err(Failure::Device(
+                    "it has restarted, or was cut off for seconds; check its cable and its power".to_owned(),
+                ));
             }
             check_mode(camera, mode)?;
             station.send(&Message::Alive, &[]);
@@ -200,19 +203,19 @@ fn control(
 
 /// Fails if the camera has left the `mode` that it had after its setup. If it runs free more slowly than parts come,
 /// each frame follows a trigger, and nothing else shows it.
-fn check_mode(camera: &Camera, mode: Option<&str>) -> Result<(), String> {
+fn check_mode(camera: &Camera, mode: Option<&str>) -> Result<(), Failure> {
     let Some(mode) = mode else { return Ok(()) };
     match camera.get(TRIGGER_MODE) {
-        Ok(changed) if changed != mode => Err(format!(
+        Ok(changed) if changed != mode => Err(Failure::Device(format!(
             "its {TRIGGER_MODE} has changed to {changed}, so it can send frames that no trigger asked for; if that \
              repeats, look for a program that writes to it, or update its firmware"
-        )),
+        ))),
         // A camera that does not respond fails its ping.
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-fn forward(stream: &Stream<'_>, layout: Layout, station: &Station<'_>) -> Result<(), String> {
+fn forward(stream: &Stream<'_>, layout: Layout, station: &Station<'_>) -> Result<(), Failure> {
     let (mut counter, mut misfits) = (FrameCounter::default(), 0);
     while !station.is_done.load(Relaxed) {
         stream
@@ -228,15 +231,15 @@ fn forward_buffer(
     counter: &mut FrameCounter,
     misfits: &mut u32,
     station: &Station<'_>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let completed = wall_clock();
     let image = match buffer {
         Buffer::Image(image) => Some(image),
         Buffer::Incomplete => None,
         Buffer::Other(kind) => {
-            return Err(format!(
+            return Err(Failure::Device(format!(
                 "it sends payloads of type {kind}, not images; turn off compression and multi-part"
-            ));
+            )));
         }
     };
     let announced = image.as_ref().map(|image| (image.size, image.format));
@@ -260,10 +263,10 @@ fn forward_buffer(
             if let Some(([width, height], format)) = announced {
                 *misfits += 1;
                 if *misfits == MISFITS_MAX {
-                    return Err(format!(
+                    return Err(Failure::Device(format!(
                         "its frames of {width} x {height} pixels in the format {format:#x} do not fit its own \
                          settings; set camera_region and camera_format, and turn off compression"
-                    ));
+                    )));
                 }
             }
             counter.incomplete();

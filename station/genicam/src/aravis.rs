@@ -16,6 +16,8 @@ use libloading::Library;
 use lineside_wire::display::one_line;
 use serde::Serialize;
 
+use crate::Failure;
+
 const LIBRARY: &str = if cfg!(target_os = "macos") { "libaravis-0.8.0.dylib" } else { "libaravis-0.8.so.0" };
 
 const STATUS_SUCCESS: c_int = 0;
@@ -138,18 +140,18 @@ pub struct Device {
 ///
 /// # Errors
 /// The library cannot be loaded.
-pub fn discover() -> Result<Vec<Device>, String> {
+pub fn discover() -> Result<Vec<Device>, Failure> {
     Ok(Aravis::load()?.discover())
 }
 
 impl Aravis {
-    pub(crate) fn load() -> Result<&'static Self, String> {
+    pub(crate) fn load() -> Result<&'static Self, Failure> {
         // SAFETY: the initialisers of Aravis and GLib have no preconditions.
         let library = unsafe { Library::new(LIBRARY) };
         let aravis = library.and_then(|library| resolve(Box::leak(Box::new(library)))).map_err(|error| {
             let cause =
                 std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-            format!("the library Aravis cannot be loaded ({cause}); install it, on Debian as libaravis-0.8-0")
+            Failure::NoLibrary(cause)
         })?;
         Ok(Box::leak(Box::new(aravis)))
     }
@@ -178,11 +180,12 @@ impl Aravis {
         }
     }
 
-    pub(crate) fn open(&'static self, id: &str) -> Result<Camera, String> {
+    pub(crate) fn open(&'static self, id: &str) -> Result<Camera, Failure> {
         let id = c_text(id)?;
         // SAFETY: the id outlives the call.
         let object = self.checked(|error| unsafe { (self.arv_camera_new)(id.as_ptr(), error) })?;
-        let object = NonNull::new(object).ok_or("no such camera")?.as_ptr();
+        let object =
+            NonNull::new(object).ok_or_else(|| Failure::Device("no such camera".to_owned()))?.as_ptr();
         // SAFETY: the camera is live. It owns its device, which lives as long.
         let (device, is_gige) =
             unsafe { ((self.arv_camera_get_device)(object), (self.arv_camera_is_gv_device)(object) != 0) };
@@ -190,7 +193,7 @@ impl Aravis {
     }
 
     /// Makes a call that may set a `GError`.
-    fn checked<T>(&self, call: impl FnOnce(ErrorOut) -> T) -> Result<T, String> {
+    fn checked<T>(&self, call: impl FnOnce(ErrorOut) -> T) -> Result<T, Failure> {
         let mut error = ptr::null_mut();
         let value = call(&raw mut error);
         if error.is_null() {
@@ -200,7 +203,7 @@ impl Aravis {
         unsafe {
             let message = copied((*error).message);
             (self.g_error_free)(error);
-            Err(message)
+            Err(Failure::Device(message))
         }
     }
 }
@@ -240,7 +243,7 @@ pub(crate) enum Kind {
 }
 
 impl Camera {
-    pub(crate) fn execute(&self, command: Command) -> Result<(), String> {
+    pub(crate) fn execute(&self, command: Command) -> Result<(), Failure> {
         let function = match command {
             Command::ClearTriggers => self.aravis.arv_camera_clear_triggers,
             Command::SoftwareTrigger => self.aravis.arv_camera_software_trigger,
@@ -252,7 +255,7 @@ impl Camera {
     }
 
     /// Makes a rising edge of this source start a frame, and turns all other triggers off.
-    pub(crate) fn set_trigger(&self, source: &str) -> Result<(), String> {
+    pub(crate) fn set_trigger(&self, source: &str) -> Result<(), Failure> {
         let (aravis, source) = (self.aravis, c_text(source)?);
         // SAFETY: the camera is live, and the text outlives the call.
         aravis
@@ -260,7 +263,7 @@ impl Camera {
     }
 
     /// Returns the value that the camera then has.
-    pub(crate) fn set_quantity(&self, quantity: Quantity, value: f64) -> Result<f64, String> {
+    pub(crate) fn set_quantity(&self, quantity: Quantity, value: f64) -> Result<f64, Failure> {
         let aravis = self.aravis;
         let (set, get) = match quantity {
             Quantity::ExposureUs => {
@@ -275,20 +278,20 @@ impl Camera {
         aravis.checked(|error| unsafe { get(self.object, error) })
     }
 
-    pub(crate) fn set(&self, feature: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn set(&self, feature: &str, value: &str) -> Result<(), Failure> {
         let (set, node, value) =
             (self.aravis.arv_gc_feature_node_set_value_from_string, self.node(feature)?, c_text(value)?);
         // SAFETY: the node lives as long as the camera, and the text outlives the call.
         self.aravis.checked(|error| unsafe { set(node, value.as_ptr(), error) })
     }
 
-    pub(crate) fn get(&self, feature: &str) -> Result<String, String> {
+    pub(crate) fn get(&self, feature: &str) -> Result<String, Failure> {
         let (get, node) = (self.aravis.arv_gc_feature_node_get_value_as_string, self.node(feature)?);
         // SAFETY: the node lives as long as the camera, and keeps its text until its next call.
         self.aravis.checked(|error| unsafe { copied(get(node, error)) })
     }
 
-    pub(crate) fn kind(&self, feature: &str) -> Result<Kind, String> {
+    pub(crate) fn kind(&self, feature: &str) -> Result<Kind, Failure> {
         let node = self.node(feature)?;
         // SAFETY: a feature is a node of the camera's description, and the name of its element is a constant.
         let element = unsafe { copied((self.aravis.arv_dom_node_get_node_name)(node)) };
@@ -319,21 +322,25 @@ impl Camera {
     }
 
     /// Executes a feature of [`Kind::Command`].
-    pub(crate) fn execute_feature(&self, feature: &str) -> Result<(), String> {
+    pub(crate) fn execute_feature(&self, feature: &str) -> Result<(), Failure> {
         let (execute, feature) = (self.aravis.arv_device_execute_command, c_text(feature)?);
         // SAFETY: the device is live, and the text outlives the call.
         self.aravis.checked(|error| unsafe { execute(self.device, feature.as_ptr(), error) })
     }
 
-    fn node(&self, feature: &str) -> Result<Object, String> {
+    fn node(&self, feature: &str) -> Result<Object, Failure> {
         let feature = c_text(feature)?;
         // SAFETY: the device is live, and the text outlives the call. Only features have names.
         let node = unsafe { (self.aravis.arv_device_get_feature)(self.device, feature.as_ptr()) };
-        if node.is_null() { Err("the camera has no such feature".to_owned()) } else { Ok(node) }
+        if node.is_null() {
+            Err(Failure::Device("the camera has no such feature".to_owned()))
+        } else {
+            Ok(node)
+        }
     }
 
     /// The number of its pixel format, and the bytes of a frame.
-    pub(crate) fn format_and_payload(&self) -> Result<(u32, usize), String> {
+    pub(crate) fn format_and_payload(&self) -> Result<(u32, usize), Failure> {
         let aravis = self.aravis;
         // SAFETY: the camera is live.
         let read = |get: unsafe extern "C" fn(Object, ErrorOut) -> u32| {
@@ -343,7 +350,7 @@ impl Camera {
     }
 
     /// Asks the camera for its protocol's version, which each one has at address 0.
-    pub(crate) fn ping(&self) -> Result<(), String> {
+    pub(crate) fn ping(&self) -> Result<(), Failure> {
         let (read, mut version) = (self.aravis.arv_device_read_register, 0);
         // SAFETY: the device is live, and the value outlives the call.
         self.aravis.checked(|error| unsafe { read(self.device, 0, &raw mut version, error) }).map(drop)
@@ -360,7 +367,7 @@ impl Camera {
         buffers: usize,
         payload: usize,
         socket_bytes: c_int,
-    ) -> Result<Stream<'_>, String> {
+    ) -> Result<Stream<'_>, Failure> {
         let (aravis, none) = (self.aravis, ptr::null_mut());
         if self.is_gige {
             // Only root may open a packet socket, so a trial as root would hide the losses that the service has.
@@ -370,7 +377,9 @@ impl Camera {
         // SAFETY: the camera is live, and the callback is optional.
         let object = aravis
             .checked(|error| unsafe { (aravis.arv_camera_create_stream)(self.object, none, none, error) })?;
-        let object = NonNull::new(object).ok_or("the camera has no stream")?.as_ptr();
+        let object = NonNull::new(object)
+            .ok_or_else(|| Failure::Device("the camera has no stream".to_owned()))?
+            .as_ptr();
         if self.is_gige {
             let (mode, size) = (c"socket-buffer".as_ptr(), c"socket-buffer-size".as_ptr());
             // SAFETY: a GigE stream has both properties, each an int, and the list ends with null.
@@ -480,8 +489,8 @@ impl Drop for Stream<'_> {
     }
 }
 
-fn c_text(text: &str) -> Result<CString, String> {
-    CString::new(text).map_err(|error| error.to_string())
+fn c_text(text: &str) -> Result<CString, Failure> {
+    CString::new(text).map_err(|error| Failure::Device(error.to_string()))
 }
 
 /// A text of Aravis or of a camera, without control characters.

@@ -22,6 +22,5 @@ pub use acquisition::run;
 pub use aravis::{Device, discover};
 pub use pixels::format_names;
 pub use protocol::{
-    ALIVE, FILE_BYTES_MAX, FrameHeader, Message, NOT_OPENED, Role, SUBCOMMAND, Settings, TAKEN, TRIGGER,
-    Trigger,
+    ALIVE, FILE_BYTES_MAX, Failure, FrameHeader, Message, Role, SUBCOMMAND, Settings, TRIGGER, Trigger,
 };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    NOT_OPENED,
+    Failure,
     aravis::{Aravis, Device},
 };
 
@@ -24,7 +24,7 @@ const ATTEMPTS: u32 = 4;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The address of the one camera that `id` names.
-pub(crate) fn find(id: &str) -> Result<Ipv4Addr, String> {
+pub(crate) fn find(id: &str) -> Result<Ipv4Addr, Failure> {
     // Also for an address, since a takeover needs the library.
     let aravis = Aravis::load()?;
     if let Ok(address) = id.parse() {
@@ -40,15 +40,18 @@ pub(crate) fn find(id: &str) -> Result<Ipv4Addr, String> {
     }
     match meant[..] {
         [device] => device.address.parse().map_err(|_| {
-            "it is a USB camera, which only one machine can reach; remove standby, or use a GigE Vision camera"
-                .to_owned()
+            Failure::Device(
+                "it is a USB camera, which only one machine can reach; remove standby, or use a GigE \
+                 Vision camera"
+                    .to_owned(),
+            )
         }),
-        _ => Err(format!(
-            "{NOT_OPENED} ({} cameras have this id, serial number or name); check its cable, its power and its \
+        _ => Err(Failure::NotOpened(format!(
+            "({} cameras have this id, serial number or name); check its cable, its power and its \
              subnet. A station with a standby cannot use a USB camera. `lineside cameras` lists the cameras that \
              this machine finds",
             meant.len()
-        )),
+        ))),
     }
 }
 

@@ -18,13 +18,25 @@ pub const TRIGGER: u8 = b'T';
 /// The station's response to each [`Message::Alive`]. Without it, the process releases the camera.
 pub const ALIVE: u8 = b'A';
 
-/// The [`Message::Failed`] of a camera that is not free.
-pub const TAKEN: &str = "another program controls it; close that program, such as the maker's viewer or a second \
-                         station. After a crash, the camera frees itself in a few seconds";
-
-/// How a [`Message::Failed`] begins if the id has opened no camera. It may be a host name, which the process does not
-/// look up.
-pub const NOT_OPENED: &str = "it cannot be opened";
+/// Why a camera's process cannot go on, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Failure {
+    /// Aravis is not installed. With the loader's message.
+    #[error("the library Aravis cannot be loaded ({0}); install it, on Debian as libaravis-0.8-0")]
+    NoLibrary(String),
+    /// The id has opened no camera. It may be a host name, which the process does not look up.
+    #[error("it cannot be opened {0}")]
+    NotOpened(String),
+    /// The camera is not free.
+    #[error(
+        "another program controls it; close that program, such as the maker's viewer or a second station. After a \
+         crash, the camera frees itself in a few seconds"
+    )]
+    Taken,
+    /// The open camera has rejected something, or has stopped responding.
+    #[error("{0}")]
+    Device(String),
+}
 
 /// Largest image file: that of a request.
 pub const FILE_BYTES_MAX: usize = 64 << 20;
@@ -93,9 +105,9 @@ pub enum Message {
     /// A frame that lacks data.
     Incomplete,
     /// Why the camera did not take a [`TRIGGER`].
-    Rejected(String),
+    Rejected(Failure),
     /// Why the process ends, and what to do.
-    Failed(String),
+    Failed(Failure),
 }
 
 /// What is known of a complete frame.

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use crate::{
-    FILE_BYTES_MAX, NOT_OPENED, Settings, TAKEN, Trigger,
+    FILE_BYTES_MAX, Failure, Settings, Trigger,
     aravis::{Aravis, Camera, Command, Kind, Quantity},
     format_names,
     pixels::{Format, Layout},
@@ -30,7 +30,7 @@ const FORBIDDEN_COMMANDS: [&str; 7] = [
 /// Models that send Mono16 with the high byte first, whatever their features say.
 const BIG_ENDIAN_MODELS: [&str; 2] = ["BFLY-PGE-14S2C", "BFLY-PGE-31S4M"];
 
-pub(crate) fn open(id: &str) -> Result<Camera, String> {
+pub(crate) fn open(id: &str) -> Result<Camera, Failure> {
     let aravis = Aravis::load()?;
     // Aravis looks up each name that no discovery has found, and silent servers would hold it for most of a minute.
     aravis.turn_off_dns();
@@ -43,17 +43,19 @@ pub(crate) fn open(id: &str) -> Result<Camera, String> {
     };
     match opened {
         Ok(camera) if camera.is_controlled() => Ok(camera),
-        Ok(_) => Err(TAKEN.to_owned()),
-        Err(error) if error.contains("access-denied") || error.contains("_BUSY") => Err(TAKEN.to_owned()),
-        Err(error) => Err(format!(
-            "{NOT_OPENED} ({error}); check its cable, its power and its subnet, or for USB the right to its \
+        Ok(_) => Err(Failure::Taken),
+        Err(Failure::Device(error)) if error.contains("access-denied") || error.contains("_BUSY") => {
+            Err(Failure::Taken)
+        }
+        Err(error) => Err(Failure::NotOpened(format!(
+            "({error}); check its cable, its power and its subnet, or for USB the right to its \
              device. `lineside cameras` lists the cameras that this machine finds"
-        )),
+        ))),
     }
 }
 
 /// Returns the layout of the camera's frames, and the bytes of one.
-pub(crate) fn apply(camera: &Camera, settings: &Settings) -> Result<(Layout, usize), String> {
+pub(crate) fn apply(camera: &Camera, settings: &Settings) -> Result<(Layout, usize), Failure> {
     // A program that was killed has left it acquiring, which locks the format and the region.
     drop(camera.execute(Command::Stop));
     // A user set replaces the trigger and the format too.
@@ -91,19 +93,21 @@ pub(crate) fn apply(camera: &Camera, settings: &Settings) -> Result<(Layout, usi
         }
         let taken = camera.set_quantity(quantity, value).map_err(rejected(key))?;
         if (taken - value).abs() > ROUNDING_MAX * value.abs().max(1.0) {
-            return Err(rejected(key)(format!("it changes {value} to {taken}")));
+            return Err(Failure::Device(
+                rejected(key)(Failure::Device(format!("it changes {value} to {taken}"))).to_string(),
+            ));
         }
     }
     if let Some((feature, wanted, taken)) = source.and_then(|source| trigger_mismatch(camera, source)) {
-        return Err(format!(
+        return Err(Failure::Device(format!(
             "it does not keep camera_trigger: after all settings, {feature} is {taken} instead of {wanted}; remove \
              the entry of camera_features that changes it, or update the camera's firmware"
-        ));
+        )));
     }
     layout(camera)
 }
 
-fn set_trigger(camera: &Camera, source: &str) -> Result<(), String> {
+fn set_trigger(camera: &Camera, source: &str) -> Result<(), Failure> {
     // Aravis before 0.8.31 begins with AcquisitionFrameRateEnable, which some cameras lock while a trigger is on.
     if camera.set_trigger(source).is_err() {
         drop(camera.execute(Command::ClearTriggers));
@@ -131,13 +135,13 @@ fn is_alias(camera: &Camera, feature: &str, wanted: &str, taken: &str) -> bool {
     camera.entry_value(feature, wanted).is_some_and(|value| camera.entry_value(feature, taken) == Some(value))
 }
 
-fn set_features(camera: &Camera, features: &[(String, String)]) -> Result<(), String> {
+fn set_features(camera: &Camera, features: &[(String, String)]) -> Result<(), Failure> {
     for (feature, value) in features {
         let outcome = match camera.kind(feature) {
             Ok(Kind::Command) if FORBIDDEN_COMMANDS.contains(&feature.as_str()) => {
-                return Err(format!(
+                return Err(Failure::Device(format!(
                     "{feature} must not run at each connection; remove it from camera_features"
-                ));
+                )));
             }
             // Like Aravis's tools, this ignores a command's value.
             Ok(Kind::Command) => camera.execute_feature(feature),
@@ -149,45 +153,48 @@ fn set_features(camera: &Camera, features: &[(String, String)]) -> Result<(), St
     Ok(())
 }
 
-fn rejected(setting: &str) -> impl FnOnce(String) -> String {
-    move |why| format!("it rejects {setting} ({why}); `arv-tool-0.8 features` lists what it takes")
+fn rejected(setting: &str) -> impl FnOnce(Failure) -> Failure {
+    move |why| {
+        Failure::Device(format!("it rejects {setting} ({why}); `arv-tool-0.8 features` lists what it takes"))
+    }
 }
 
-fn set(camera: &Camera, feature: &str, value: &str) -> Result<(), String> {
+fn set(camera: &Camera, feature: &str, value: &str) -> Result<(), Failure> {
     let kind = camera.kind(feature)?;
     let value = normalize(kind, value)?;
     camera.set(feature, value)?;
     match camera.get(feature) {
         Ok(taken) if !is_same(kind, value, &taken) && !is_alias(camera, feature, value, &taken) => {
-            Err(format!("it changes {value} to {taken}"))
+            Err(Failure::Device(format!("it changes {value} to {taken}")))
         }
         // Some features can only be written.
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-fn set_region(camera: &Camera, [left, top, right, bottom]: [u32; 4]) -> Result<(), String> {
+fn set_region(camera: &Camera, [left, top, right, bottom]: [u32; 4]) -> Result<(), Failure> {
     // An offset from before would limit the size. A camera without offsets fails below, if the region has one.
     for feature in ["OffsetX", "OffsetY"] {
         drop(camera.set(feature, "0"));
     }
     let values = [("Width", right - left), ("Height", bottom - top), ("OffsetX", left), ("OffsetY", top)];
     for (feature, value) in values.into_iter().filter(|(_, value)| *value > 0) {
-        set(camera, feature, &value.to_string()).map_err(|why| format!("{feature}={value}: {why}"))?;
+        set(camera, feature, &value.to_string())
+            .map_err(|why| Failure::Device(format!("{feature}={value}: {why}")))?;
     }
     Ok(())
 }
 
-fn layout(camera: &Camera) -> Result<(Layout, usize), String> {
+fn layout(camera: &Camera) -> Result<(Layout, usize), Failure> {
     let (number, payload) = camera.format_and_payload()?;
     let format = Format::numbered(number).ok_or_else(|| {
         let name = camera.get("PixelFormat").unwrap_or_else(|_| format!("{number:#x}"));
-        format!(
+        Failure::Device(format!(
             "its pixel format {name} is not supported; set camera_format to one of {}",
             format_names().join(", ")
-        )
+        ))
     })?;
-    let side = |feature| match camera.get(feature)?.parse::<u16>() {
+    let side = |feature| match camera.get(feature).map_err(|error| error.to_string())?.parse::<u16>() {
         Ok(side @ 2..) => Ok(usize::from(side)),
         Ok(_) | Err(_) => Err(format!("its {feature} is not from 2 to 65535 pixels; set camera_region")),
     };
@@ -195,14 +202,19 @@ fn layout(camera: &Camera) -> Result<(Layout, usize), String> {
         && camera
             .get("DeviceModelName")
             .is_ok_and(|name| BIG_ENDIAN_MODELS.iter().any(|model| name.contains(model)));
-    let layout = Layout { width: side("Width")?, height: side("Height")?, format, is_big_endian };
+    let layout = Layout {
+        width: side("Width").map_err(Failure::Device)?,
+        height: side("Height").map_err(Failure::Device)?,
+        format,
+        is_big_endian,
+    };
     if payload == 0 || payload.max(layout.file_bytes()) > FILE_BYTES_MAX {
         let Layout { width, height, .. } = layout;
-        return Err(format!(
+        return Err(Failure::Device(format!(
             "a frame of {width} x {height} pixels in {payload} bytes gives no image of at most {} MiB; set a smaller \
              camera_region, or another camera_format",
             FILE_BYTES_MAX >> 20
-        ));
+        )));
     }
     Ok((layout, payload))
 }

@@ -1,6 +1,6 @@
 //! The notations of a feature's value. Pure.
 
-use crate::aravis::Kind;
+use crate::{Failure, aravis::Kind};
 
 /// By which share a camera may round a fraction to its own steps.
 const FRACTION_ROUNDING_MAX: f64 = 0.01;
@@ -9,14 +9,14 @@ const FRACTION_ROUNDING_MAX: f64 = 0.01;
 const DIGITS_ROUNDING_MAX: f64 = 1e-5;
 
 /// The text to give to Aravis, of which older versions take every boolean but `true` for false.
-pub(crate) fn normalize(kind: Kind, value: &str) -> Result<&str, String> {
+pub(crate) fn normalize(kind: Kind, value: &str) -> Result<&str, Failure> {
     let is_any = |words: [&str; 2]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
     match kind {
-        Kind::Command => Err("it is a command".to_owned()),
-        _ if value.is_empty() => Err("it is not a command, so it needs a value".to_owned()),
+        Kind::Command => Err(Failure::Device("it is a command".to_owned())),
+        _ if value.is_empty() => Err(Failure::Device("it is not a command, so it needs a value".to_owned())),
         Kind::Boolean if is_any(["true", "1"]) => Ok("true"),
         Kind::Boolean if is_any(["false", "0"]) => Ok("false"),
-        Kind::Boolean => Err("expected true or false".to_owned()),
+        Kind::Boolean => Err(Failure::Device("expected true or false".to_owned())),
         Kind::Enumeration | Kind::Float | Kind::Other => Ok(value),
     }
 }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use lineside_wire::ImageFormat;
 use lineside_wire::{
-    RequestClient, Verdict,
+    ImageFormat, RequestClient, Verdict,
     summary::{Label, PredictionJson},
 };
 use schemars::JsonSchema;

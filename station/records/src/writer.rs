@@ -5,8 +5,7 @@ mod room;
 use std::{io, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use lineside_wire::time::unix_ms;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_ms, wall_clock};
 use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
 

@@ -27,15 +27,28 @@ const MAP_SIDE_MAX: u32 = 512;
 #[serde(try_from = "[u32; 4]")]
 pub struct Region([u32; 4]);
 
-impl TryFrom<[u32; 4]> for Region {
-    type Error = String;
+/// Why an image cannot be laid out for teaching.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LayoutError {
+    /// The region is malformed, or does not fit the image.
+    #[error("{0}")]
+    Region(String),
+    /// The size does not fit the region.
+    #[error("{0}")]
+    Size(String),
+}
 
-    fn try_from(edges @ [left, top, right, bottom]: [u32; 4]) -> Result<Self, String> {
+impl TryFrom<[u32; 4]> for Region {
+    type Error = LayoutError;
+
+    fn try_from(edges @ [left, top, right, bottom]: [u32; 4]) -> Result<Self, LayoutError> {
         if left < right && top < bottom {
             Ok(Self(edges))
         } else {
-            Err("it is empty: the last two numbers are the right and bottom edge, not a width and height"
-                .to_owned())
+            Err(LayoutError::Region(
+                "it is empty: the last two numbers are the right and bottom edge, not a width and height"
+                    .to_owned(),
+            ))
         }
     }
 }
@@ -47,14 +60,20 @@ impl From<Region> for [u32; 4] {
 }
 
 impl FromStr for Region {
-    type Err = String;
+    type Err = LayoutError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, LayoutError> {
         // As a pipeline's file has it, too.
         let numbers = text.trim().trim_start_matches('[').trim_end_matches(']').split(',');
         let numbers: Option<Vec<u32>> = numbers.map(|number| number.trim().parse().ok()).collect();
         let edges = numbers.and_then(|numbers| <[u32; 4]>::try_from(numbers).ok());
-        edges.ok_or("expected LEFT,TOP,RIGHT,BOTTOM in whole pixels, such as 400,200,1400,1000")?.try_into()
+        edges
+            .ok_or_else(|| {
+                LayoutError::Region(
+                    "expected LEFT,TOP,RIGHT,BOTTOM in whole pixels, such as 400,200,1400,1000".to_owned(),
+                )
+            })?
+            .try_into()
     }
 }
 
@@ -116,12 +135,16 @@ impl Layout {
     ///
     /// # Errors
     /// The region leaves the image.
-    pub fn new(image @ [width, height]: [u32; 2], region: Option<Region>, size: u32) -> Result<Self, String> {
+    pub fn new(
+        image @ [width, height]: [u32; 2],
+        region: Option<Region>,
+        size: u32,
+    ) -> Result<Self, LayoutError> {
         let edges @ Region([left, top, right, bottom]) = region.unwrap_or(Region([0, 0, width, height]));
         if width < right || height < bottom {
-            return Err(format!(
+            return Err(LayoutError::Region(format!(
                 "the region {edges} extends beyond the images, which have {width} x {height} pixels"
-            ));
+            )));
         }
         let spans = [
             Span { start: left, length: right - left, whole: width },
@@ -180,11 +203,16 @@ mod tests {
     #[test]
     fn wrong_region_says_what_is_expected() {
         assert_eq!("[1, 2, 3, 4]".parse(), Ok(Region([1, 2, 3, 4])));
-        assert!("100,100,50,50".parse::<Region>().unwrap_err().contains("not a width"));
+        assert!("100,100,50,50".parse::<Region>().unwrap_err().to_string().contains("not a width"));
         for wrong in ["", "1,2,3", "1,2,3,4,5", "0.1,0.1,0.9,0.9", "-1,0,5,5"] {
-            assert!(wrong.parse::<Region>().unwrap_err().contains("LEFT,TOP"), "{wrong}");
+            assert!(wrong.parse::<Region>().unwrap_err().to_string().contains("LEFT,TOP"), "{wrong}");
         }
-        assert!(Layout::new([64, 64], Some(Region([0, 0, 65, 9])), 224).unwrap_err().contains("64 x 64"));
+        assert!(
+            Layout::new([64, 64], Some(Region([0, 0, 65, 9])), 224)
+                .unwrap_err()
+                .to_string()
+                .contains("64 x 64")
+        );
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub use backbone::Backbone;
 pub use checks::{Check, Switches};
 pub use earlier::Earlier;
 pub use examples::{Conflict, Example, Examples, GOOD_MIN, IMAGES_MAX, Label, LeftOut, Origin};
-pub use layout::{Layout, Region, SIZE, SIZES, typical_size};
+pub use layout::{Layout, LayoutError, Region, SIZE, SIZES, typical_size};
 pub use lesson::{Lesson, MatcherInputs, Plan, Runner};
 pub use proposal::Contrast;
 pub use report::{Measurements, Report};

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::anyhow;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use hdrhistogram::Histogram;
 use lineside_client::Client;
@@ -91,7 +92,7 @@ impl Run {
         self.answers_in_time as f64 / self.length.as_secs_f64()
     }
 
-    fn record(&mut self, outcome: Result<(), String>, due: Instant, end: Instant) {
+    fn record(&mut self, outcome: anyhow::Result<()>, due: Instant, end: Instant) {
         match outcome {
             Ok(()) => {
                 let now = Instant::now();
@@ -100,7 +101,7 @@ impl Run {
                 let micros = u64::try_from(now.saturating_duration_since(due).as_micros());
                 self.latencies.saturating_record(micros.unwrap_or(LATENCY_US_MAX).max(1));
             }
-            Err(what) => *self.errors.entry(what).or_default() += 1,
+            Err(what) => *self.errors.entry(what.to_string()).or_default() += 1,
         }
     }
 }
@@ -183,7 +184,7 @@ async fn send(
     caller: Option<Http>,
     number: u64,
     template: &Body,
-) -> (Result<(), String>, Option<Http>) {
+) -> (anyhow::Result<()>, Option<Http>) {
     // Below 2^22, so that sums are exact.
     let low = (number & 0x3f_ffff) as u32 as f32;
     let a = [low, 1.0];
@@ -197,14 +198,14 @@ async fn send(
             let body = with_inputs(template, [a, b]);
             timeout(within, infer_http(caller, &inference, &body, DEADLINE)).await
         }
-        (Endpoint::Http(_), None) => return (Err("no connection".to_owned()), None),
+        (Endpoint::Http(_), None) => return (Err(anyhow!("no connection")), None),
     };
     match reply {
         Ok(Ok(ModelReply::Answer { values, .. })) if values == [a[0] + b[0], a[1] + b[1]] => (Ok(()), caller),
-        Ok(Ok(ModelReply::Answer { .. })) => (Err("WRONG".to_owned()), caller),
-        Ok(Ok(ModelReply::Fault { code, .. })) => (Err(code), caller),
-        Ok(Err(error)) => (Err(format!("LOST: {error:#}")), None),
-        Err(_) => (Err("LOST: no response in time".to_owned()), None),
+        Ok(Ok(ModelReply::Answer { .. })) => (Err(anyhow!("WRONG")), caller),
+        Ok(Ok(ModelReply::Fault { code, .. })) => (Err(anyhow!(code)), caller),
+        Ok(Err(error)) => (Err(anyhow!("LOST: {error:#}")), None),
+        Err(_) => (Err(anyhow!("LOST: no response in time")), None),
     }
 }
 

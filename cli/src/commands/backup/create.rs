@@ -8,11 +8,10 @@ use std::{
 
 use clap::Args;
 use lineside_backup::{
-    Attempts, BackupError, Created, Destination, INCOMPLETE, Order, Retention, Sources, StatusFile, Summary,
+    Attempts, BackupError, Created, Destination, FailedBackup, Order, Retention, Sources, StatusFile, Summary,
 };
 use lineside_certs::{IDENTITY_DIRECTORY, Identity};
-use lineside_wire::time::unix_seconds;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_seconds, wall_clock};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::{
@@ -105,7 +104,8 @@ impl CreateArgs {
         let remedy = |error: &BackupError| if error.is_full(&directory) { FULL } else { error.remedy() };
         let mut record_failure = |error: &BackupError| {
             if is_known && !matches!(error, BackupError::WrongPassphrase) {
-                let failed = Some((unix_time(), format!("{error}: {}", remedy(error))));
+                let failed =
+                    Some((unix_time(), FailedBackup::Aborted(format!("{error}: {}", remedy(error)))));
                 // If this fails too, the command still fails with the original error, which the member receives.
                 drop(file.note(&directory, Attempts { succeeded, failed, note: None }));
             }
@@ -122,7 +122,7 @@ impl CreateArgs {
         notes.extend(other_notes(summary, gaps).map(String::as_str));
         let gaps = Vec::from_iter(gaps.iter().map(describe_gap));
         let note = notes.first().map(ToString::to_string);
-        let failed = gaps.first().map(|why| (summary.time, format!("{INCOMPLETE}: {why}")));
+        let failed = gaps.first().map(|why| (summary.time, FailedBackup::Incomplete(why.to_string())));
         let succeeded = if failed.is_none() { Some(summary.time) } else { succeeded };
         let recorded = file.note(&directory, Attempts { succeeded, failed, note });
         // If a full disk made the backup incomplete, the failure to write the status must not hide that.

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::anyhow;
 use lineside_backup::{Progress, Summary, check_database};
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority, AuthorityError, IDENTITY_DIRECTORY, Identity};
 use lineside_jobs::{Limits, SqliteStore};
@@ -14,7 +15,7 @@ use lineside_records::{Member, Settings, Store};
 pub(super) fn damaged_files(data_dir: &Path) -> Vec<(PathBuf, String)> {
     check_small_stores(data_dir)
         .into_iter()
-        .filter_map(|(name, outcome)| Some((name.into(), outcome.err()?)))
+        .filter_map(|(name, outcome)| Some((name.into(), outcome.err()?.to_string())))
         .collect()
 }
 
@@ -23,10 +24,10 @@ pub(super) fn open_all(
     data_dir: &Path,
     backup: &Summary,
     progress: &Progress,
-) -> Vec<(&'static str, Result<(), String>)> {
+) -> Vec<(&'static str, anyhow::Result<()>)> {
     let mut stores = vec![(IDENTITY_DIRECTORY, outcome(Identity::load(&data_dir.join(IDENTITY_DIRECTORY))))];
     stores.extend(check_small_stores(data_dir));
-    let mut database = |name: &'static str, open: &dyn Fn(&Path) -> Result<(), String>| {
+    let mut database = |name: &'static str, open: &dyn Fn(&Path) -> anyhow::Result<()>| {
         let file = data_dir.join(name).join(name).with_extension("db");
         // Check the file first, since opening the job store would replace a damaged one.
         let opened = || outcome(check_database(&file, progress)).and_then(|()| open(&data_dir.join(name)));
@@ -34,8 +35,7 @@ pub(super) fn open_all(
     };
     database("records", &|directory| {
         let member = Member { id: backup.node.to_string(), name: backup.name.clone() };
-        let store =
-            Store::open(directory, member, &Settings::default()).map_err(|error| error.to_string())?;
+        let store = Store::open(directory, member, &Settings::default())?;
         outcome(
             tokio::runtime::Builder::new_current_thread()
                 .build()
@@ -49,7 +49,7 @@ pub(super) fn open_all(
 }
 
 /// Checks the CA, the settings files and the desired state. Missing files are skipped.
-fn check_small_stores(data_dir: &Path) -> Vec<(&'static str, Result<(), String>)> {
+fn check_small_stores(data_dir: &Path) -> Vec<(&'static str, anyhow::Result<()>)> {
     let ca = match Authority::load(&data_dir.join(AUTHORITY_DIRECTORY)) {
         Err(AuthorityError::Missing(_)) => None,
         // An encrypted or retired key is not damaged, nor is one that others can read.
@@ -70,13 +70,13 @@ fn check_small_stores(data_dir: &Path) -> Vec<(&'static str, Result<(), String>)
             }
             _ => serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok(),
         };
-        Some((name, is_valid.ok_or_else(|| "it is damaged".to_owned())))
+        Some((name, is_valid.ok_or_else(|| anyhow!("it is damaged"))))
     };
     let files =
         ["settings.toml", "settings.revisions.json", "copies/desired.json"].into_iter().filter_map(parse);
     ca.map(|ca| (AUTHORITY_DIRECTORY, ca)).into_iter().chain(files).collect()
 }
 
-fn outcome<T, E: ToString>(result: Result<T, E>) -> Result<(), String> {
-    result.map(drop).map_err(|error| error.to_string())
+fn outcome<T, E: std::fmt::Display>(result: Result<T, E>) -> anyhow::Result<()> {
+    result.map(drop).map_err(|error| anyhow!("{error}"))
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use lineside_certs::Trust;
 use lineside_client::Client;
 use lineside_wire::{Empty, MemberState, method, problem};
@@ -55,43 +56,44 @@ impl LocalAuthority {
         Exit::Degraded
     }
 
-    fn wait_for(&self, running: &AddressFile) -> Result<(), String> {
-        let signed = self.authority.trust().map_err(|error| error.to_string())?;
-        let trust = Trust::own(&signed).map_err(|error| error.to_string())?;
+    fn wait_for(&self, running: &AddressFile) -> anyhow::Result<()> {
+        let signed = self.authority.trust()?;
+        let trust = Trust::own(&signed)?;
         if trust.has_revoked(running.node) {
             return Ok(()); // Revoked with --force: its identity can no longer be used to poll it.
         }
         let wanted = trust.stamp().number;
-        let runtime = runtime().map_err(|failure| failure.why().to_owned())?;
-        runtime.block_on(async {
-            let mut last_reason = "it does not respond".to_owned();
-            let polling = async {
-                loop {
-                    match self
-                        .member_state(running)
-                        .await
-                        .map_or_else(ChangeStatus::Pending, |state| change_status(&state, wanted))
-                    {
-                        ChangeStatus::Applied => return Ok(()),
-                        ChangeStatus::Pending(why) => last_reason = why,
-                        ChangeStatus::Blocked(why) => return Err(why),
+        let runtime = runtime().map_err(|failure| anyhow!(failure.why().to_owned()))?;
+        runtime
+            .block_on(async {
+                let mut last_reason = "it does not respond".to_owned();
+                let polling = async {
+                    loop {
+                        match self.member_state(running).await.map_or_else(
+                            |why| ChangeStatus::Pending(why.to_string()),
+                            |state| change_status(&state, wanted),
+                        ) {
+                            ChangeStatus::Applied => return Ok(()),
+                            ChangeStatus::Pending(why) => last_reason = why,
+                            ChangeStatus::Blocked(why) => return Err(why),
+                        }
+                        sleep(POLL_INTERVAL).await;
                     }
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
-            let result = timeout(TIMEOUT, polling).await;
-            result.unwrap_or(Err(last_reason))
-        })
+                };
+                let result = timeout(TIMEOUT, polling).await;
+                result.unwrap_or(Err(last_reason))
+            })
+            .map_err(anyhow::Error::msg)
     }
 
     /// Fetches the member's state. The identity is read from disk each time, because the change may have invalidated
     /// the previous one.
-    async fn member_state(&self, running: &AddressFile) -> Result<MemberState, String> {
-        let identity = identity_here(&self.config).map_err(|failure| failure.why().to_owned())?;
-        let client = Client::connect(identity, [running.members]).await.map_err(|error| error.to_string())?;
+    async fn member_state(&self, running: &AddressFile) -> anyhow::Result<MemberState> {
+        let identity = identity_here(&self.config).map_err(|failure| anyhow!(failure.why().to_owned()))?;
+        let client = Client::connect(identity, [running.members]).await?;
         let state = client.ask_member(running.node, method::MEMBER_STATE, &Empty {}).await;
         client.close().await;
-        state.map_err(|error| error.to_string())
+        state.map_err(anyhow::Error::from)
     }
 }
 

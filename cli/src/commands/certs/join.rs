@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::anyhow;
 use clap::Args;
 use lineside_certs::{Identity, Token};
 use lineside_wire::Role;
@@ -30,8 +31,8 @@ pub(crate) struct JoinArgs {
     settings: SettingsArgs,
 }
 
-fn token(text: &str) -> Result<Token, String> {
-    text.parse().map_err(|error: lineside_certs::InvalidToken| error.to_string())
+fn token(text: &str) -> anyhow::Result<Token> {
+    text.parse().map_err(|error: lineside_certs::InvalidToken| anyhow!("{error}"))
 }
 
 impl JoinArgs {
@@ -73,7 +74,7 @@ mod tests {
     #[test]
     fn a_malformed_token_is_rejected_by_the_parser() {
         let error = token("ls1.abc").unwrap_err();
-        assert!(error.contains("lineside token create"), "{error}");
+        assert!(error.to_string().contains("lineside token create"), "{error}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use lineside_certs::{
     AuthorityError, CertificateRequest, IDENTITY_DIRECTORY, Identity, IssuedRow, Rotation, Subject,
@@ -214,10 +215,10 @@ impl Progress {
         let what = "cannot read the rotation's status";
         let rotation = ca.authority.rotation(ca.now).map_err(|error| fail(what, &error))?;
         let member_list = running_here(&ca.config)
-            .and_then(|_| members_from_here(&ca.config).map_err(|failure| failure.why().to_owned()));
+            .and_then(|_| members_from_here(&ca.config).map_err(|failure| anyhow!(failure.why().to_owned())));
         let (members, members_not_asked) = match member_list {
             Ok(members) => (members, None),
-            Err(why) => (Vec::new(), Some(why)),
+            Err(why) => (Vec::new(), Some(why.to_string())),
         };
         let behind = outdated_holders(&rotation, &members, seconds(ca.now));
         Ok(Self { issuing: rotation.issuing, retiring: rotation.retiring, behind, members_not_asked })

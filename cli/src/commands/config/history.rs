@@ -118,7 +118,10 @@ async fn undo(
     if let Some(id) = unsigned.or(signer.is_none().then_some(id)) {
         return Err(cannot(format!("the signature of revision {id} is not valid any more")));
     }
-    let (text, to) = (history::undo(&last, &before).map_err(cannot)?, last.header.to.as_deref());
+    let (text, to) = (
+        history::undo(&last, &before).map_err(|error| cannot(error.to_string()))?,
+        last.header.to.as_deref(),
+    );
     let mut progress = Progress::start(format == Format::Json);
     let planned = push(client, rows, to, &text, true, &mut progress).await?;
     // Replacing all settings would also drop those that are stored without a revision.

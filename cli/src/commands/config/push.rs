@@ -9,8 +9,7 @@ use std::{
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
 use lineside_diagnosis::redundancy::LossKind;
-use lineside_member::config::PushHeader;
-use lineside_member::{ApplyError, PairChange, SettingsPush, address_warnings};
+use lineside_member::{ApplyError, PairChange, SettingsPush, address_warnings, config::PushHeader};
 use lineside_station::{Block, StationConfig, TriggerConfig};
 use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep, display::one_line};
 use serde::{Deserialize as _, Serialize};

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use anyhow::{anyhow, bail};
 use lineside_client::Standing;
 use lineside_diagnosis::subject;
 use lineside_wire::{MemberRow, ModelInfo, ModelState, NodeId, SettingsStep};
@@ -44,13 +45,13 @@ impl RollingRestart {
     }
 
     /// Records whether the restarted member is healthy and keeps the new settings, or else why not.
-    pub(super) fn record_restart(&mut self, outcome: Result<(), String>) {
+    pub(super) fn record_restart(&mut self, outcome: anyhow::Result<()>) {
         let Some(node) = self.restarting.take() else { return };
         let Err(why) = outcome else { return };
         // No further member tries settings that have failed once. Members that already became healthy keep them.
         let rollbacks = std::iter::once(node).chain(self.waiting.drain(..));
         self.steps.extend(rollbacks.map(|node| (node, SettingsStep::TakeBack)));
-        self.failed = Some((node, why));
+        self.failed = Some((node, why.to_string()));
     }
 
     /// Returns the member that did not become healthy, and why.
@@ -63,12 +64,14 @@ impl RollingRestart {
 ///
 /// # Errors
 /// The first condition that is not met yet.
-pub(super) fn check_healthy(before: &MemberRow, now: Option<&MemberRow>) -> Result<(), String> {
+pub(super) fn check_healthy(before: &MemberRow, now: Option<&MemberRow>) -> anyhow::Result<()> {
     let alive = now.filter(|row| row.state.parse().is_ok_and(|state: Standing| state == Standing::Alive));
-    let state = alive.and_then(|row| row.member.as_ref()).ok_or("the other members do not see it")?;
+    let state = alive
+        .and_then(|row| row.member.as_ref())
+        .ok_or_else(|| anyhow!("the other members do not see it"))?;
     let Some(old) = &before.member else { return Ok(()) };
     if state.epoch <= old.epoch || state.draining {
-        return Err("it has not restarted".to_owned());
+        bail!("it has not restarted");
     }
     let on_demand = |model: &ModelInfo| model.engine.as_ref().is_some_and(|engine| engine.on_demand);
     let serves = |model: &&ModelInfo| model.state == ModelState::Ready || on_demand(model);
@@ -77,12 +80,12 @@ pub(super) fn check_healthy(before: &MemberRow, now: Option<&MemberRow>) -> Resu
         !own.any(|now| (&now.name, now.version) == (&model.name, model.version))
     });
     if let Some(model) = lost {
-        return Err(format!("it does not serve {} version {}", model.name, model.version));
+        bail!("it does not serve {} version {}", model.name, model.version);
     }
     let new = state.problems.iter().find(|(about, _)| !old.problems.contains_key(*about));
     let connecting = state.diagnostics.iter().find(|one| one.about == subject::CONNECTING);
     let missing = new.map(|(_, problem)| problem).or(connecting.map(|one| &one.message));
-    missing.map_or(Ok(()), |missing| Err(missing.clone()))
+    missing.map_or(Ok(()), |missing| Err(anyhow!(missing.clone())))
 }
 
 #[cfg(test)]
@@ -113,7 +116,7 @@ mod tests {
         assert_eq!(rolling.next(), Some((node(1), Restart)));
         rolling.record_restart(Ok(()));
         assert_eq!(rolling.next(), Some((node(2), Restart)));
-        rolling.record_restart(Err("no models".to_owned()));
+        rolling.record_restart(Err(anyhow!("no models")));
         let rollbacks: Vec<_> = std::iter::from_fn(|| rolling.next()).collect();
         assert_eq!(rollbacks, [2, 3, 4].map(|number| (node(number), TakeBack)));
         assert_eq!(rolling.failed(), Some(&(node(2), "no models".to_owned())));
@@ -129,12 +132,12 @@ mod tests {
         let state = now.member.as_mut().unwrap();
         state.epoch += 1;
         state.models[0].state = ModelState::Loading;
-        assert!(check_healthy(&before, Some(&now)).unwrap_err().contains("add"));
+        assert!(check_healthy(&before, Some(&now)).unwrap_err().to_string().contains("add"));
         now.member.as_mut().unwrap().models[0].engine.get_or_insert_default().on_demand = true;
-        assert_eq!(check_healthy(&before, Some(&now)), Ok(()), "a request loads it");
+        check_healthy(&before, Some(&now)).unwrap();
         let add = &mut now.member.as_mut().unwrap().models[0];
         (add.state, add.engine) = (ModelState::Ready, None);
-        assert_eq!(check_healthy(&before, Some(&now)), Ok(()));
+        check_healthy(&before, Some(&now)).unwrap();
         now.member
             .as_mut()
             .unwrap()
@@ -142,6 +145,9 @@ mod tests {
             .insert("models".to_owned(), "its repository is gone".to_owned());
         assert!(check_healthy(&before, Some(&now)).is_err());
         now.state = "down".to_owned();
-        assert_eq!(check_healthy(&before, Some(&now)).unwrap_err(), "the other members do not see it");
+        assert_eq!(
+            check_healthy(&before, Some(&now)).unwrap_err().to_string(),
+            "the other members do not see it"
+        );
     }
 }

@@ -14,7 +14,7 @@ fn an_address_without_a_port_gets_the_default_port() {
     let parsed = ["10.0.0.7", "10.0.0.7:9", "press", "press:9", "::1", "[::1]", "[::1]:9"].map(with_port);
     let expected =
         ["10.0.0.7:7443", "10.0.0.7:9", "press:7443", "press:9", "[::1]:7443", "[::1]:7443", "[::1]:9"];
-    assert_eq!(parsed, expected.map(|address| Ok(address.to_owned())));
+    assert_eq!(parsed.map(Result::unwrap), expected);
     let wrong = ["", ":7443", "press:", "press:x", "press:0", "press:70000"];
     assert!(wrong.iter().all(|text| with_port(text).is_err()));
 }
@@ -47,7 +47,7 @@ fn a_killed_member_does_not_count_as_running() {
     let home = tempfile::tempdir().unwrap();
     let mut config = Config::default();
     config.member.data_dir = Some(home.path().to_owned());
-    assert!(running_here(&config).unwrap_err().contains("run/address"));
+    assert!(running_here(&config).unwrap_err().to_string().contains("run/address"));
     fs::create_dir(home.path().join("run")).unwrap();
     let node = NodeId::from_bytes([1; 16]);
     let with_pid = |pid: u32| {
@@ -57,8 +57,8 @@ fn a_killed_member_does_not_count_as_running() {
     };
     assert_eq!(with_pid(std::process::id()).unwrap().node, node);
     // Above the largest pid that Linux assigns.
-    assert!(with_pid(1 << 23).unwrap_err().contains("was killed"));
-    assert!(with_pid(0).unwrap_err().contains("was killed"));
+    assert!(with_pid(1 << 23).unwrap_err().to_string().contains("was killed"));
+    assert!(with_pid(0).unwrap_err().to_string().contains("was killed"));
 }
 
 #[test]

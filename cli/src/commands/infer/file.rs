@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::anyhow;
 use lineside_client::InferRequest;
 use lineside_disk::text;
 use lineside_wire::{InputMedia, ModelInfo, ModelState, Task, TaskSpec};
@@ -50,7 +51,7 @@ impl FileKind {
     /// Adds the file and the task to the request.
     pub(super) fn attach(self, request: InferRequest, file: &Path) -> Result<InferRequest, Failure> {
         let unreadable = |why: String| Failure::new(Exit::Usage, "cannot read the file", why, self.formats());
-        let bytes = inputs::read(file).map_err(unreadable)?;
+        let bytes = inputs::read(file).map_err(|error| unreadable(error.to_string()))?;
         Ok(match (self.0.task, content_type(file)) {
             _ if self.0.takes_image() => {
                 request.task(Task::Predict).input_strings(Task::IMAGE, &[1], &[bytes])
@@ -85,7 +86,7 @@ fn content_type(file: &Path) -> Option<&'static str> {
 }
 
 /// Returns the texts to embed: the whole file, or the strings that a JSON file lists.
-fn texts(bytes: Vec<u8>, is_json: bool) -> Result<Vec<String>, String> {
+fn texts(bytes: Vec<u8>, is_json: bool) -> anyhow::Result<Vec<String>> {
     #[derive(Deserialize)]
     #[serde(untagged, deny_unknown_fields)]
     enum Texts {
@@ -97,12 +98,13 @@ fn texts(bytes: Vec<u8>, is_json: bool) -> Result<Vec<String>, String> {
         },
     }
 
-    let text = text::read(bytes).map_err(|error| error.to_string())?;
+    let text = text::read(bytes)?;
     if !is_json {
         return Ok(vec![text]);
     }
-    let mut texts = serde_json::from_str(&text)
-        .map_err(|_| "is not a JSON array of strings, or an object with only `text`, `texts` or `input`")?;
+    let mut texts = serde_json::from_str(&text).map_err(|_| {
+        anyhow!("is not a JSON array of strings, or an object with only `text`, `texts` or `input`")
+    })?;
     loop {
         match texts {
             Texts::One(text) => return Ok(vec![text]),

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use half::{bf16, f16};
 use lineside_disk::text;
@@ -34,13 +35,15 @@ enum InputSource {
 
 impl InputArg {
     /// Parses the flag's value.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let (name, value) = split_name(text, "a=[1,2] or a=@FILE")?;
         let value = match value.strip_prefix('@') {
             Some(file) => InputSource::File(PathBuf::from(file)),
             None => InputSource::Json(serde_json::from_str(value).map_err(|error| {
-                format!("the value of {name} is not valid JSON ({error}); for a string write {name}='\"text\"', for \
-                 a file {name}=@FILE")
+anyhow!(
+                    "the value of {name} is not valid JSON ({error}); for a string write {name}='\"text\"', for \
+                     a file {name}=@FILE"
+                )
             })?),
         };
         Ok(Self { name, value })
@@ -56,19 +59,19 @@ pub(super) struct ShapeArg {
 
 impl ShapeArg {
     /// Parses the flag's value.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let (name, dims) = split_name(text, "a=1,16")?;
         let dims = dims.split(',').map(|dim| dim.trim().parse()).collect::<Result<_, _>>();
         let dims =
-            dims.map_err(|_| format!("the shape of {name} must be a list of integers, such as 1,16"))?;
+            dims.map_err(|_| anyhow!("the shape of {name} must be a list of integers, such as 1,16"))?;
         Ok(Self { name, dims })
     }
 }
 
-fn split_name<'a>(text: &'a str, example: &str) -> Result<(String, &'a str), String> {
+fn split_name<'a>(text: &'a str, example: &str) -> anyhow::Result<(String, &'a str)> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value)),
-        Some(_) | None => Err(format!("write NAME=VALUE, for example {example}")),
+        Some(_) | None => Err(anyhow!("write NAME=VALUE, for example {example}")),
     }
 }
 
@@ -100,12 +103,12 @@ pub(super) fn tensors(
             .ok_or_else(|| usage(format!("{} has no input {:?}", model.name, input.name), ""))?;
         let shape = shapes.iter().find(|shape| shape.name == input.name);
         tensor(&input.value, shape.map(|shape| &shape.dims[..]), spec)
-            .map_err(|why| usage(format!("the input {} cannot be used", input.name), &why))
+            .map_err(|why| usage(format!("the input {} cannot be used", input.name), &why.to_string()))
     };
     inputs.iter().map(tensor).collect()
 }
 
-fn tensor(given: &InputSource, shape: Option<&[u64]>, spec: &TensorSpec) -> Result<Tensor, String> {
+fn tensor(given: &InputSource, shape: Option<&[u64]>, spec: &TensorSpec) -> anyhow::Result<Tensor> {
     let json = match given {
         InputSource::Json(value) => value.clone(),
         InputSource::File(path) => {
@@ -113,9 +116,9 @@ fn tensor(given: &InputSource, shape: Option<&[u64]>, spec: &TensorSpec) -> Resu
             if path.extension().is_none_or(|extension| extension != "json") {
                 return raw_tensor(bytes, shape, spec);
             }
-            let text = text::read(bytes).map_err(|error| format!("{} {error}", path.display()))?;
+            let text = text::read(bytes).map_err(|error| anyhow!("{} {error}", path.display()))?;
             serde_json::from_str(&text)
-                .map_err(|error| format!("{} is not valid JSON: {error}", path.display()))?
+                .map_err(|error| anyhow!("{} is not valid JSON: {error}", path.display()))?
         }
     };
     let mut elements = Vec::new();
@@ -127,58 +130,55 @@ fn tensor(given: &InputSource, shape: Option<&[u64]>, spec: &TensorSpec) -> Resu
         None if nesting.len() == spec.shape.len() => nesting,
         None => infer_shape(&spec.shape, count)?,
     };
-    Tensor::new(&spec.name, spec.datatype, dims, bytes).map_err(|error| error.to_string())
+    Tensor::new(&spec.name, spec.datatype, dims, bytes).map_err(anyhow::Error::from)
 }
 
 /// Reads a file, unless it is too large for a call.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", path.display());
+pub(super) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let failed = |error: std::io::Error| anyhow!("{}: {error}", path.display());
     let length = fs::metadata(path).map_err(failed)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(format!(
-            "{} has {length} bytes; a call carries at most {FILE_BYTES_MAX}",
-            path.display()
-        ));
+        bail!("{} has {length} bytes; a call carries at most {FILE_BYTES_MAX}", path.display());
     }
     fs::read(path).map_err(failed)
 }
 
 /// Builds a tensor from raw bytes. For BYTES, the whole file is one element, such as an encoded image.
-fn raw_tensor(bytes: Vec<u8>, shape: Option<&[u64]>, spec: &TensorSpec) -> Result<Tensor, String> {
+fn raw_tensor(bytes: Vec<u8>, shape: Option<&[u64]>, spec: &TensorSpec) -> anyhow::Result<Tensor> {
     let (bytes, count) = match spec.datatype.width() {
-        None => (bytes_tensor([&bytes[..]]).map_err(|error| error.to_string())?, 1),
+        None => (bytes_tensor([&bytes[..]])?, 1),
         Some(width) => {
             if !bytes.len().is_multiple_of(width) {
-                return Err(format!(
+                bail!(
                     "{} bytes are not a whole number of {} ({width} bytes each); a file is read as JSON if \
                      its name ends in .json",
                     bytes.len(),
                     spec.datatype
-                ));
+                );
             }
             let count = (bytes.len() / width) as u64;
             (bytes, count)
         }
     };
     let dims = shape.map_or_else(|| infer_shape(&spec.shape, count), |shape| Ok(shape.to_vec()))?;
-    Tensor::new(&spec.name, spec.datatype, dims, bytes.into()).map_err(|error| error.to_string())
+    Tensor::new(&spec.name, spec.datatype, dims, bytes.into()).map_err(anyhow::Error::from)
 }
 
 /// Appends the elements of nested arrays in row-major order, and returns their shape. All rows must have the same
 /// shape.
-fn flatten<'a>(value: &'a Value, elements: &mut Vec<&'a Value>, depth: usize) -> Result<Vec<u64>, String> {
+fn flatten<'a>(value: &'a Value, elements: &mut Vec<&'a Value>, depth: usize) -> anyhow::Result<Vec<u64>> {
     let Value::Array(rows) = value else {
         elements.push(value);
         return Ok(Vec::new());
     };
     if depth == DEPTH_MAX {
-        return Err(format!("arrays are nested more than {DEPTH_MAX} deep"));
+        bail!("arrays are nested more than {DEPTH_MAX} deep");
     }
     let mut inner: Option<Vec<u64>> = None;
     for row in rows {
         let dims = flatten(row, elements, depth + 1)?;
         match &inner {
-            Some(before) if *before != dims => return Err("its rows differ in length".to_owned()),
+            Some(before) if *before != dims => bail!("its rows differ in length"),
             Some(_) => {}
             None => inner = Some(dims),
         }
@@ -190,34 +190,37 @@ fn flatten<'a>(value: &'a Value, elements: &mut Vec<&'a Value>, depth: usize) ->
 
 /// Infers a shape with `count` elements from the declared one. The first dynamic dimension takes the remaining factor,
 /// and any other is 1.
-fn infer_shape(declared: &[i64], count: u64) -> Result<Vec<u64>, String> {
+fn infer_shape(declared: &[i64], count: u64) -> anyhow::Result<Vec<u64>> {
     let known = declared.iter().filter_map(|dim| u64::try_from(*dim).ok());
     let fixed = known.fold(1_u64, u64::saturating_mul);
     let is_dynamic = declared.iter().any(|dim| *dim < 0);
     let mismatch =
         || format!("{count} elements do not fill {declared:?}; give the shape with --shape NAME=DIMS");
     let mut left = match (fixed, is_dynamic) {
-        (0, _) => return Err(mismatch()),
+        (0, _) => bail!(mismatch()),
         (fixed, true) if count.is_multiple_of(fixed) => count / fixed,
         (fixed, false) if count == fixed => 1,
-        _ => return Err(mismatch()),
+        _ => bail!(mismatch()),
     };
     let dim = |dim: &i64| u64::try_from(*dim).unwrap_or_else(|_| std::mem::replace(&mut left, 1));
     Ok(declared.iter().map(dim).collect())
 }
 
 /// Encodes elements as little-endian values of the datatype.
-fn encode(elements: &[&Value], datatype: Datatype) -> Result<Bytes, String> {
+fn encode(elements: &[&Value], datatype: Datatype) -> anyhow::Result<Bytes> {
     let mut bytes = Vec::new();
     if datatype == Datatype::Bytes {
         let texts: Result<Vec<_>, _> = elements
             .iter()
             .map(|value| value.as_str().map(str::as_bytes).ok_or_else(|| invalid_element(value, datatype)))
             .collect();
-        return bytes_tensor(texts?).map(Bytes::from).map_err(|error| error.to_string());
+        return bytes_tensor(texts.map_err(anyhow::Error::msg)?)
+            .map(Bytes::from)
+            .map_err(anyhow::Error::from);
     }
     for value in elements {
-        encode_number(value, datatype, &mut bytes).ok_or_else(|| invalid_element(value, datatype))?;
+        encode_number(value, datatype, &mut bytes)
+            .ok_or_else(|| anyhow!(invalid_element(value, datatype)))?;
     }
     Ok(bytes.into())
 }
@@ -278,7 +281,7 @@ mod tests {
         TensorSpec { name: "x".to_owned(), datatype, shape: shape.to_vec() }
     }
 
-    fn read_as(json: &str, datatype: Datatype, shape: &[i64]) -> Result<(Vec<u64>, Vec<u8>), String> {
+    fn read_as(json: &str, datatype: Datatype, shape: &[i64]) -> anyhow::Result<(Vec<u64>, Vec<u8>)> {
         let given = InputArg::parse(&format!("x={json}"))?;
         let tensor = tensor(&given.value, None, &spec(datatype, shape))?;
         Ok((tensor.shape.dims().to_vec(), tensor.bytes.to_vec()))
@@ -290,17 +293,17 @@ mod tests {
             |numbers: &[f32]| numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>();
         let four = floats(&[1.0, 2.0, 3.0, 4.5]);
         for json in ["[[1,2],[3,4.5]]", "[1,2,3,4.5]"] {
-            assert_eq!(read_as(json, Datatype::Fp32, &[-1, 2]), Ok((vec![2, 2], four.clone())));
+            assert_eq!(read_as(json, Datatype::Fp32, &[-1, 2]).unwrap(), (vec![2, 2], four.clone()));
         }
         assert_eq!(read_as("[1,2,3,4.5]", Datatype::Fp32, &[-1, -1]).unwrap().0, [4, 1]);
         assert_eq!(read_as("[1,2,3,4.5]", Datatype::Fp32, &[1, 2, 2]).unwrap().0, [1, 2, 2]);
-        assert_eq!(read_as("7", Datatype::Fp32, &[]), Ok((vec![], floats(&[7.0]))));
-        assert_eq!(read_as("7", Datatype::Int64, &[-1]), Ok((vec![1], vec![7, 0, 0, 0, 0, 0, 0, 0])));
+        assert_eq!(read_as("7", Datatype::Fp32, &[]).unwrap(), (vec![], floats(&[7.0])));
+        assert_eq!(read_as("7", Datatype::Int64, &[-1]).unwrap(), (vec![1], vec![7, 0, 0, 0, 0, 0, 0, 0]));
     }
 
     #[test]
     fn an_invalid_value_or_shape_is_named_in_the_error() {
-        let error = |json, datatype, shape: &[i64]| read_as(json, datatype, shape).unwrap_err();
+        let error = |json, datatype, shape: &[i64]| read_as(json, datatype, shape).unwrap_err().to_string();
         assert!(error("[1,2,3]", Datatype::Fp32, &[-1, 2]).contains("--shape"));
         assert_eq!(error("[[1,2],[3]]", Datatype::Fp32, &[-1, 2]), "its rows differ in length");
         assert_eq!(error("[1,256]", Datatype::Uint8, &[-1]), "256 is not a valid UINT8");
@@ -316,8 +319,11 @@ mod tests {
 
     #[test]
     fn strings_and_booleans_are_encoded() {
-        assert_eq!(read_as(r#"["ok"]"#, Datatype::Bytes, &[-1]), Ok((vec![1], vec![2, 0, 0, 0, b'o', b'k'])));
-        assert_eq!(read_as("[true,0,1]", Datatype::Bool, &[-1]), Ok((vec![3], vec![1, 0, 1])));
+        assert_eq!(
+            read_as(r#"["ok"]"#, Datatype::Bytes, &[-1]).unwrap(),
+            (vec![1], vec![2, 0, 0, 0, b'o', b'k'])
+        );
+        assert_eq!(read_as("[true,0,1]", Datatype::Bool, &[-1]).unwrap(), (vec![3], vec![1, 0, 1]));
     }
 
     #[test]
@@ -336,7 +342,7 @@ mod tests {
         // The whole file is one string.
         assert_eq!(tensor(&bin, None, &spec(Datatype::Bytes, &[1])).unwrap().bytes.len(), 12);
         let missing_file = InputSource::File(home.path().join("away"));
-        assert!(tensor(&missing_file, None, &float).unwrap_err().contains("away"));
+        assert!(tensor(&missing_file, None, &float).unwrap_err().to_string().contains("away"));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::{anyhow, bail};
 use lineside_client::Client;
 use lineside_distribution::{with_canary, without_canary};
 use lineside_mesh::Destination;
@@ -29,15 +30,15 @@ pub(super) async fn check(
     rows: &[MemberRow],
     serving: Option<&ModelInfo>,
     (version, place): (Option<ModelVersion>, &str),
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let serving = serving.filter(|model| model.takes_requests());
-    let serving = serving.ok_or("no version serves that a canary could be compared with")?;
+    let serving = serving.ok_or_else(|| anyhow!("no version serves that a canary could be compared with"))?;
     let is_placed =
         |row: &MemberRow| row.member.as_ref().is_some_and(|member| has_labels(&member.labels, place));
     let (row, _) = listed(rows, &serving.name)
         .find(|(row, own)| own.version == serving.version && own.takes_requests() && is_placed(row))
         .ok_or_else(|| {
-            format!("no node with the labels {place:?} has version {} to compare it with", serving.version)
+            anyhow!("no node with the labels {place:?} has version {} to compare it with", serving.version)
         })?;
     // Only a load tells the kind of a model that loads on demand.
     let mut engine = serving.engine.clone();
@@ -46,17 +47,17 @@ pub(super) async fn check(
         let (to, until) = (Destination::from(row), Instant::now() + LOAD_TIMEOUT);
         let loaded = client.pool().ask_at(to, method::MODELS_LOAD, &params, until).await;
         let ModelsResult { mut models } = loaded.map_err(|error| {
-            format!("version {} cannot be loaded to compare it with: {error}", serving.version)
+            anyhow!("version {} cannot be loaded to compare it with: {error}", serving.version)
         })?;
         engine = models.pop().and_then(|model| model.engine);
     }
     let engine = engine.unwrap_or_default();
     if engine.text.is_some() || engine.stateful {
-        Err("language models and stateful models have no canaries".to_owned())
+        Err(anyhow!("language models and stateful models have no canaries"))
     } else if matches!(engine.versions, Some(VersionPolicy::Specific(_))) {
-        Err(LISTED_VERSIONS.to_owned())
+        Err(anyhow!(LISTED_VERSIONS.to_owned()))
     } else if version.is_some_and(|version| version <= serving.version) {
-        Err(format!("a canary needs a version above {}, which serves", serving.version))
+        Err(anyhow!("a canary needs a version above {}, which serves", serving.version))
     } else {
         Ok(())
     }
@@ -67,34 +68,37 @@ pub(super) fn apply(
     files: &mut BTreeMap<String, PathBuf>,
     percent: u8,
     directory: &Path,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let path = SETTINGS.into_iter().find(|path| files.contains_key(*path)).unwrap_or(SETTINGS[0]);
     if path.ends_with("config.pbtxt") {
-        return Err("a canary needs a model.toml, which would replace its config.pbtxt".to_owned());
+        bail!("a canary needs a model.toml, which would replace its config.pbtxt");
     }
     if files.keys().any(|path| path.ends_with(".signature")) {
-        return Err(
+        return Err(anyhow!(
             "its signature would not cover the canary: set `rollout` in its model.toml, and sign that"
-                .to_owned(),
-        );
+        ));
     }
     let unusable = |error: &dyn std::fmt::Display| format!("its model.toml cannot take a rollout: {error}");
-    let bytes =
-        files.get(path).map(fs::read).transpose().map_err(|error| unusable(&error))?.unwrap_or_default();
-    let settings = lineside_disk::text::decode(&bytes, None).map_err(|error| unusable(&error))?;
+    let bytes = files
+        .get(path)
+        .map(fs::read)
+        .transpose()
+        .map_err(|error| anyhow!(unusable(&error)))?
+        .unwrap_or_default();
+    let settings = lineside_disk::text::decode(&bytes, None).map_err(|error| anyhow!(unusable(&error)))?;
     let copy = directory.join("canary.toml");
-    fs::write(&copy, with_rollout(&settings, percent).map_err(|error| unusable(&error))?)
-        .map_err(|error| unusable(&error))?;
+    fs::write(&copy, with_rollout(&settings, percent).map_err(|error| anyhow!(unusable(&error)))?)
+        .map_err(|error| anyhow!(unusable(&error)))?;
     files.insert(path.to_owned(), copy);
     Ok(())
 }
 
-fn with_rollout(settings: &str, percent: u8) -> Result<String, String> {
+fn with_rollout(settings: &str, percent: u8) -> anyhow::Result<String> {
     // A pulled version still has the canary lines of its own push.
     let settings = without_canary(settings).unwrap_or_else(|| settings.to_owned());
-    let table = DeTable::parse(&settings).map_err(|error| error.to_string())?.into_inner();
+    let table = DeTable::parse(&settings)?.into_inner();
     if table.get("versions").is_some_and(|versions| versions.get_ref().is_array()) {
-        return Err(LISTED_VERSIONS.to_owned());
+        bail!(LISTED_VERSIONS.to_owned());
     }
     let own = table.get("rollout").map(toml::Spanned::span);
     Ok(with_canary(&settings, own.unwrap_or_default(), percent))
@@ -106,7 +110,7 @@ mod tests {
 
     #[test]
     fn settings_that_would_switch_at_once_are_rejected() {
-        assert_eq!(with_rollout("versions = [6]", 10).unwrap_err(), LISTED_VERSIONS);
+        assert_eq!(with_rollout("versions = [6]", 10).unwrap_err().to_string(), LISTED_VERSIONS);
         assert!(with_rollout("versions = 'all'", 10).is_ok());
     }
 

@@ -83,9 +83,9 @@ pub(super) enum Candidate {
 
 impl Candidate {
     /// Parses digits as a version, and anything else as a path. A folder whose name is a number must be written `./2`.
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> anyhow::Result<Self> {
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
-            text.parse::<ModelVersion>().map(Self::Version).map_err(|error| error.to_string())
+            text.parse::<ModelVersion>().map(Self::Version).map_err(anyhow::Error::from)
         } else {
             Ok(Self::Path(text.into()))
         }

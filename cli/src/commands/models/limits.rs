@@ -65,7 +65,7 @@ struct Meter {
 }
 
 impl Meter {
-    fn measure(&mut self, file: Bytes) -> Result<Measures, String> {
+    fn measure(&mut self, file: Bytes) -> anyhow::Result<Measures> {
         let image = DecodedImage::decode(file)?.at_depth(self.bit_depth)?;
         for warning in image.warnings().into_iter().filter(|warning| self.warned.insert(*warning)) {
             let remedy = if warning.contains("bit_depth") { ", and give it as --bit-depth" } else { "" };

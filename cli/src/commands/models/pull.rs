@@ -2,6 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
 use lineside_client::{Client, Standing};
@@ -78,12 +79,12 @@ enum Model {
 }
 
 impl Model {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> anyhow::Result<Self> {
         // No model name has a slash.
         if text.contains('/') {
-            text.parse().map(Self::Hub)
+            text.parse().map(Self::Hub).map_err(anyhow::Error::msg)
         } else {
-            text.parse::<ModelName>().map(Self::Cluster).map_err(|error| error.to_string())
+            text.parse::<ModelName>().map(Self::Cluster).map_err(anyhow::Error::from)
         }
     }
 }
@@ -134,7 +135,10 @@ fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
         }
         let mut progress = Progress::start(format.output == Format::Json);
         Box::pin(download(client, newest, &holders, &directory, &mut progress)).await.map_err(|why| {
-            failure(why, "check that the directory is writable, and that `lineside status` is healthy")
+            failure(
+                why.to_string(),
+                "check that the directory is writable, and that `lineside status` is healthy",
+            )
         })?;
         drop(progress);
         match format.output {
@@ -177,27 +181,27 @@ pub(super) async fn download(
     holders: &[&MemberRow],
     directory: &std::path::Path,
     progress: &mut Progress,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let params = ManifestParams { manifest: copy.manifest };
     let (document, _) =
         call_any::<_, ModelManifest>(client, holders, method::MODELS_MANIFEST, params).await?;
-    let manifest = Manifest::received(document, copy.manifest).map_err(|error| error.to_string())?;
-    let store = Store::within(directory).map_err(|error| error.to_string())?;
-    let partial = store.begin(copy, manifest).map_err(|error| error.to_string())?;
+    let manifest = Manifest::received(document, copy.manifest)?;
+    let store = Store::within(directory)?;
+    let partial = store.begin(copy, manifest)?;
     for piece in 0..partial.manifest.pieces() {
-        if !partial.has(piece).map_err(|error| error.to_string())? {
+        if !partial.has(piece)? {
             let params = PieceParams { manifest: copy.manifest, piece };
             let bytes = fetch_piece(client, holders, params).await?;
-            partial.write(piece, &bytes).map_err(|error| error.to_string())?;
+            partial.write(piece, &bytes)?;
         }
         progress.step(format_args!("chunk {} of {}", piece + 1, partial.manifest.pieces()));
     }
-    let stored = partial.finish().map_err(|error| error.to_string())?;
+    let stored = partial.finish()?;
     let settings = ["version/model.toml", "model.toml", "config.pbtxt"].map(|path| stored.file(path));
     // Without settings it gets some, but they must not replace a `config.pbtxt`.
     let file = settings.iter().find(|file| file.exists()).unwrap_or(&settings[1]);
     if stored.manifest.document().is_legacy == Some(true) && *file != settings[2] {
-        LegacyModels::state_scale(file).map_err(|error| error.to_string())?;
+        LegacyModels::state_scale(file)?;
     }
     let model = directory.join(copy.name.as_str());
     let version = copy.version.to_string();
@@ -212,23 +216,23 @@ pub(super) async fn download(
         }
         fs::remove_dir_all(&stored.repository)
     });
-    moved.map_err(|error| error.to_string())
+    moved.map_err(anyhow::Error::from)
 }
 
 /// Fetches a piece from the first holder that delivers it. It is streamed in parts, at the rate that the sender allows.
-async fn fetch_piece(client: &Client, holders: &[&MemberRow], params: PieceParams) -> Result<Bytes, String> {
+async fn fetch_piece(client: &Client, holders: &[&MemberRow], params: PieceParams) -> anyhow::Result<Bytes> {
     let mut why = "no member has it".to_owned();
     for row in holders {
-        let to = Destination::from(row);
+        let to = Destination::from(*row);
         let call = Outbound::new(method::MODELS_PIECE, params);
         let parts = client.pool().transport().call_streaming(to, call);
         match timeout(RESPONSE_TIMEOUT, joined_payloads(parts, PIECE_BYTES as usize)).await {
             Ok(Ok(piece)) => return Ok(piece),
-            Ok(Err(reason)) => why = reason,
+            Ok(Err(reason)) => why = reason.to_string(),
             Err(_) => why = format!("{} does not respond", row.name),
         }
     }
-    Err(why)
+    Err(anyhow!(why))
 }
 
 /// Calls the holders in turn, and returns the first successful response.
@@ -237,10 +241,10 @@ async fn call_any<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
     holders: &[&MemberRow],
     method: &'static str,
     params: P,
-) -> Result<(R, Bytes), String> {
+) -> anyhow::Result<(R, Bytes)> {
     let mut why = "no member has it".to_owned();
     for row in holders {
-        let to = Destination::from(row);
+        let to = Destination::from(*row);
         let call = client.pool().transport().call(to, Outbound::new(method, params));
         match timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(reply)) => match decode_part(&reply.result) {
@@ -251,7 +255,7 @@ async fn call_any<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
             Err(_) => why = format!("{} does not respond", row.name),
         }
     }
-    Err(why)
+    Err(anyhow!(why))
 }
 
 #[cfg(test)]
@@ -260,9 +264,11 @@ mod tests {
 
     #[test]
     fn a_name_means_the_cluster_and_a_path_means_the_hub() {
-        assert_eq!(Model::parse("hf.co"), Ok(Model::Cluster("hf.co".parse().unwrap())));
+        assert_eq!(Model::parse("hf.co").unwrap(), Model::Cluster("hf.co".parse().unwrap()));
         assert!(matches!(Model::parse("hf.co/Xenova/all-MiniLM-L6-v2:quantized"), Ok(Model::Hub(_))));
-        assert!(Model::parse("Xenova/all-MiniLM-L6-v2").unwrap_err().contains("hf.co/OWNER/NAME"));
+        assert!(
+            Model::parse("Xenova/all-MiniLM-L6-v2").unwrap_err().to_string().contains("hf.co/OWNER/NAME")
+        );
         assert!(Model::parse("no name").is_err());
     }
 }

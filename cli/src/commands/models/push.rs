@@ -257,7 +257,7 @@ impl Upload {
             Box::pin(canary::check(client, &rows, before, (version, &place_of(&files))))
                 .await
                 .and_then(|()| canary::apply(&mut files, percent, directory.path()))
-                .map_err(|why| failure(why, "without --canary, it takes all requests at once"))?;
+                .map_err(|why| failure(why.to_string(), "without --canary, it takes all requests at once"))?;
         }
         let files = Arc::new(files);
         let manifest =

@@ -68,7 +68,7 @@ impl SignArgs {
         let Self { path, name, no_inherit, authority, .. } = self;
         let what = format!("{} cannot be signed", path.display());
         let fail = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
-        let local = lineside_node::local_version(&path).map_err(|why| fail(why, ""))?;
+        let local = lineside_node::local_version(&path).map_err(|why| fail(why.to_string(), ""))?;
         let name = name.or_else(|| local.name.clone()).ok_or_else(|| {
             fail("this file's name is not a valid model name".to_owned(), "name it with --name NAME")
         })?;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
 use lineside_records::{Filter, Verdict};
-use lineside_wire::time::since_epoch;
-use lineside_wire::{duration, time, wall_clock};
+use lineside_wire::{duration, time, time::since_epoch, wall_clock};
 
 use crate::exit::{Exit, Failure};
 
@@ -69,13 +69,14 @@ enum Time {
 }
 
 impl Time {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> anyhow::Result<Self> {
         let at = |text: &str| time::parse(text).map(Duration::from_millis).map(Self::At);
         let ago = duration::parse(text).map(Self::Ago);
         ago.or_else(|| at(text)).or_else(|| at(&format!("{text}T00:00:00Z"))).ok_or_else(|| {
-            "expected a duration (30m, 8h, 7d), a date (2026-12-24), or a time with its offset \
+            anyhow!(
+                "expected a duration (30m, 8h, 7d), a date (2026-12-24), or a time with its offset \
              (2026-12-24T06:00:00+01:00)"
-                .to_owned()
+            )
         })
     }
 

@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path
 
 use clap::Args;
 use lineside_records::{NoImage, Record, RecordId};
-use lineside_wire::display::printable;
-use lineside_wire::time;
+use lineside_wire::{display::printable, time};
 use serde_json::Value;
 
 use super::{CommonArgs, unwritable};

@@ -8,9 +8,9 @@ use lineside_client::{Client, Standing};
 use lineside_gateway::records::RecordsClient;
 use lineside_mesh::Destination;
 use lineside_records::{Correction, Filter, PAGE_RECORDS_MAX, Record, RecordId, Search, Verdict};
-use lineside_wire::time::since_epoch;
 use lineside_wire::{
-    Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, display::printable, method, wall_clock,
+    Fault, FaultCode, MemberRow, ModelInfo, ModelParams, TaskInfo, display::printable, method,
+    time::since_epoch, wall_clock,
 };
 
 use crate::{

@@ -142,7 +142,7 @@ async fn plan(
     for number in lost.keys() {
         output::note(format_args!("warning: its triggers must no longer name the recipe {number}"));
     }
-    Ok((draft::write(keys).map_err(cannot)?, to))
+    Ok((draft::write(keys).map_err(|error| cannot(error.to_string()))?, to))
 }
 
 fn oldest_first(all: &History) -> Vec<SettingsRevision> {

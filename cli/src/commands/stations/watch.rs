@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use lineside_client::Client;
 use lineside_station::{ErrorCode, Outcome as Verdict};
-use lineside_wire::time::unix_ms;
-use lineside_wire::{MemberRow, time, wall_clock};
+use lineside_wire::{MemberRow, time, time::unix_ms, wall_clock};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lineside_balancer::InferReply;
-use lineside_gateway_core::inference::TensorRequest;
-use lineside_gateway_core::json::bounded::Object;
+use lineside_gateway_core::{inference::TensorRequest, json::bounded::Object};
 use lineside_wire::{
     Fault, InferParams, ModelInfo, ModelVersion, Parameters, PayloadBuilder, RANK_MAX, Shape, Tensor,
     TensorHeader, TensorSpec,

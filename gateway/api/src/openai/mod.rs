@@ -13,8 +13,7 @@ use lineside_gateway_core::{
     admission::auth::Permission, cluster::models, errors::Rejection, inference::split_tag,
     request_context::RequestContext, transport::response::HttpResponse,
 };
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{ModelInfo, wall_clock};
+use lineside_wire::{ModelInfo, time::unix_seconds, wall_clock};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -31,13 +31,12 @@ use lineside_gateway_core::{
     transport::{body::Reservation, headers::new_request_id, response::HttpResponse},
     turns::{Turn, TurnOwner},
 };
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_seconds, wall_clock};
 use tokio::time::Instant;
 
 use super::errors::with_prompt_field;
 use encoder::Encoder;
 use history::CONVERSATION_BYTES_MAX;
-use lineside_wire::time::unix_seconds;
 use output::Response;
 
 pub use fields::RESPONSES_FIELDS;

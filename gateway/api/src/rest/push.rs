@@ -4,16 +4,16 @@ use std::{collections::VecDeque, time::Duration};
 
 use futures_util::future::BoxFuture;
 use http::StatusCode;
-use lineside_gateway_core::transport::query::query_pairs;
 use lineside_gateway_core::{
     admission::auth::Permission,
     cluster::{Cluster, PushOptions, PushedModel, models::find},
     endpoints::Target,
-    errors::Rejection,
+    errors::{Rejection, invalid},
     request_context::RequestContext,
     transport::{
         body::{self, BodyLimits},
         compression,
+        query::query_pairs,
         response::HttpResponse,
         upload::Upload,
     },
@@ -67,8 +67,9 @@ pub fn repository_push<'a>(
         let name: ModelName = target.model.parse().map_err(|error| reject(format!("{error}")))?;
         let version = target.version.as_deref().map(str::parse::<ModelVersion>).transpose();
         let version = version.map_err(|error| reject(error.to_string()))?;
-        let options = options(ctx.head.uri.query()).map_err(reject)?;
-        let mut attachments = parse_attachments(ctx.head.uri.query()).map_err(reject)?;
+        let options = options(ctx.head.uri.query()).map_err(|error| reject(error.message))?;
+        let mut attachments =
+            parse_attachments(ctx.head.uri.query()).map_err(|error| reject(error.message))?;
         if compression::of_request(&ctx.head.headers)?.is_some() {
             return Err(reject("a model's file is sent as it is, without Content-Encoding".to_owned()));
         }
@@ -139,30 +140,30 @@ async fn wait_until_loaded(
 }
 
 /// Parses the names and lengths of the files at the start of the body: `with=model.toml:123&with=labels.txt:45`.
-fn parse_attachments(query: Option<&str>) -> Result<VecDeque<(String, usize)>, String> {
+fn parse_attachments(query: Option<&str>) -> Result<VecDeque<(String, usize)>, Fault> {
     let mut files = VecDeque::new();
     let mut total = 0_usize;
     for (_, value) in query_pairs(query.unwrap_or_default()).filter(|(name, _)| name == "with") {
         let file = value.rsplit_once(':').and_then(|(name, bytes)| Some((name, bytes.parse().ok()?)));
         let Some((name, bytes)) = file.filter(|(_, bytes)| *bytes > 0) else {
-            return Err("the query parameter with must be NAME:BYTES, such as labels.txt:45".to_owned());
+            return Err(invalid("the query parameter with must be NAME:BYTES, such as labels.txt:45"));
         };
         total = total.saturating_add(bytes);
         if files.len() == ATTACHMENTS_MAX || ATTACHMENT_BYTES_MAX < total {
-            return Err(format!(
+            return Err(invalid(format!(
                 "at most {ATTACHMENTS_MAX} files of {} MiB together can come with a model: use `lineside models push`",
                 ATTACHMENT_BYTES_MAX >> 20
-            ));
+            )));
         }
         if files.iter().any(|(known, _)| known == name) {
-            return Err("the query parameter with names a file twice".to_owned());
+            return Err(invalid("the query parameter with names a file twice"));
         }
         files.push_back((name.to_owned(), bytes));
     }
     Ok(files)
 }
 
-fn options(query: Option<&str>) -> Result<PushOptions, String> {
+fn options(query: Option<&str>) -> Result<PushOptions, Fault> {
     let mut options = PushOptions { inherit: true, force: false, accept: false };
     for part in query.unwrap_or_default().split('&') {
         let (name, value) = part.split_once('=').unwrap_or((part, "true"));
@@ -176,7 +177,7 @@ fn options(query: Option<&str>) -> Result<PushOptions, String> {
         *option = match value {
             "true" | "1" => true,
             "false" | "0" => false,
-            _ => return Err(format!("the query parameter {name} must be true or false")),
+            _ => return Err(invalid(format!("the query parameter {name} must be true or false"))),
         };
     }
     Ok(options)

@@ -5,7 +5,7 @@ use http::StatusCode;
 use lineside_gateway_core::{
     admission::auth::Permission,
     cluster::{Change, deadline::in_time},
-    errors::{Rejection, excerpt, unknown_model},
+    errors::{Rejection, excerpt, invalid, unknown_model},
     json::{
         bounded::{Named, Object},
         encoding,
@@ -86,7 +86,7 @@ pub fn repository_change<'a>(
         let (body, reservation) = ctx.json().await?;
         let request: ChangeRequest<'_> = read(&body)?;
         for (name, value) in request.parameters.unwrap_or_default().0 {
-            check_parameter(change, &name, value).map_err(Rejection::bad_request)?;
+            check_parameter(change, &name, value).map_err(|error| Rejection::bad_request(error.message))?;
         }
         drop((body, reservation));
         // An invalid name cannot exist, so it is reported as an unknown model.
@@ -172,21 +172,19 @@ pub fn outcome(change: Change, model: &str, result: &ChangeResult) -> Result<Out
 }
 
 /// Checks that a parameter is supported for this change.
-fn check_parameter(change: Change, name: &str, value: &RawValue) -> Result<(), String> {
+fn check_parameter(change: Change, name: &str, value: &RawValue) -> Result<(), Fault> {
     match (change, name) {
         _ if value.get() == "null" => Ok(()),
-        (Change::Load, "config") => Err(
-            "a configuration cannot be sent with a load: put model.toml beside the model's file on the nodes"
-                .to_owned(),
-        ),
-        (Change::Load, file) if file.starts_with("file:") => {
-            Err("a model's file cannot be sent with a load: put it into the models folder of the nodes"
-                .to_owned())
-        }
+        (Change::Load, "config") => Err(invalid(
+            "a configuration cannot be sent with a load: put model.toml beside the model's file on the nodes",
+        )),
+        (Change::Load, file) if file.starts_with("file:") => Err(invalid(
+            "a model's file cannot be sent with a load: put it into the models folder of the nodes",
+        )),
         // Accepted because Triton's Python client always sends it. It has no effect: only the named model is unloaded.
         (Change::Unload, "unload_dependents") if matches!(value.get(), "true" | "false") => Ok(()),
-        (Change::Unload, "unload_dependents") => Err("unload_dependents must be true or false".to_owned()),
-        _ => Err(format!("the parameter {:?} is not known here", excerpt(name))),
+        (Change::Unload, "unload_dependents") => Err(invalid("unload_dependents must be true or false")),
+        _ => Err(invalid(format!("the parameter {:?} is not known here", excerpt(name)))),
     }
 }
 

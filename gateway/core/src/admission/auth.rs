@@ -25,7 +25,7 @@ use http::{HeaderMap, StatusCode};
 use lineside_balancer::Policy;
 use lineside_certs::{ApiKeyId, ApiKeyRow, Clock, PeerIdentity, Trust, roles};
 use lineside_jobs::Owner;
-use lineside_wire::{ApiKey, Fault, FaultCode, KeyLimit, Role, method};
+use lineside_wire::{ApiKey, Fault, FaultCode, KeyLimit, Role, method, time::unix_seconds};
 use tokio::sync::watch;
 
 use super::{
@@ -40,7 +40,6 @@ use crate::{
 use credential::Credential;
 pub use delegation::{Delegation, KeyRequest};
 use keyless::Sender;
-use lineside_wire::time::unix_seconds;
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
 pub use login_call::{LoginParams, LoginResult};

@@ -1,14 +1,14 @@
 //! Splits a request into chunks, sized by the run times of the earlier ones. Pure.
 
-use std::time::Duration;
-use std::{num::NonZeroUsize, ops::Range};
+use std::{num::NonZeroUsize, ops::Range, time::Duration};
 
 use bytes::Bytes;
 use lineside_balancer::{InferCall, InferReply};
-use lineside_wire::chunks::{Progress, TableChunk};
 use lineside_wire::{
     ModelInfo, ModelVersion, Parameter, PayloadBuilder, Task, TaskInfo, TaskSpec, TensorHeader,
-    bytes_elements, chunks, split_pieces,
+    bytes_elements, chunks,
+    chunks::{Progress, TableChunk},
+    split_pieces,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -114,7 +114,7 @@ impl Membership for Nodes {
         unreachable!("no request asks for it")
     }
 
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), lineside_wire::NotReady> {
         Ok(())
     }
 }

@@ -167,12 +167,14 @@ fn lines(endpoint: &str, checks: &[Check], probe: &ProbeQuery<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::NotReady;
+
     use super::*;
 
     fn checks() -> [Check; 3] {
         [
             Check::new("certificate", Ok(())),
-            Check::new("models", Err("2 of 3 are\nloaded".to_owned())),
+            Check::new("models", Err(NotReady::Member("2 of 3 are\nloaded".to_owned()))),
             Check::new("nodes", Ok(())),
         ]
     }
@@ -194,7 +196,10 @@ mod tests {
     #[test]
     fn a_check_that_is_only_told_is_named_and_leaves_the_gateway_ready() {
         let id = HeaderValue::from_static("7");
-        let checks = [Check::new("nodes", Ok(())), Check::told("authority", Err("it is gone".to_owned()))];
+        let checks = [
+            Check::new("nodes", Ok(())),
+            Check::told("authority", Err(NotReady::Member("it is gone".to_owned()))),
+        ];
         assert_eq!(
             lines("readyz", &checks, &ProbeQuery::of(Some("verbose"))),
             "[+]nodes ok\n[-]authority failed, and does not count: it is gone\nreadyz check passed\n"

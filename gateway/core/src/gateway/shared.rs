@@ -12,8 +12,7 @@ use std::{
 use arc_swap::Guard;
 use http::HeaderMap;
 use lineside_certs::{AuditEvent, AuditLog, Clock};
-use lineside_wire::ModelName;
-use lineside_wire::time::unix_ms;
+use lineside_wire::{ModelName, NotReady, time::unix_ms};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -187,7 +186,7 @@ impl Shared {
     }
 
     /// Checks whether the gateway accepts new work.
-    pub fn ready(&self, cluster: &dyn Cluster) -> Result<(), String> {
+    pub fn ready(&self, cluster: &dyn Cluster) -> Result<(), NotReady> {
         self.check_not_draining().and_then(|()| cluster.ready())
     }
 
@@ -218,17 +217,20 @@ impl Shared {
     pub fn virtual_ip_checks(
         &self,
         cluster: &dyn Cluster,
-        stations: Option<Result<(), String>>,
+        stations: Option<Result<(), NotReady>>,
     ) -> Vec<Check> {
         let mut checks = vec![self.virtual_ip.check(self.config().virtual_ip.is_some())];
         checks.extend(stations.map(|outcome| Check::new("stations", outcome)));
         // A draining gateway is not ready, but keeps the address until its connections have closed.
         if !self.is_leaving() {
             let open = self.auth.is_open().map_err(|fault| fault.message);
-            checks.push(Check::new("not-draining", open));
+            checks.push(Check::new("not-draining", open.map_err(NotReady::Member)));
             checks.extend(cluster.checks());
             if self.config().needs_https() && self.tls.as_ref().is_some_and(|tls| tls.is_pending()) {
-                checks.push(Check::new("https", Err("there is no HTTPS certificate yet".to_owned())));
+                checks.push(Check::new(
+                    "https",
+                    Err(NotReady::Member("there is no HTTPS certificate yet".to_owned())),
+                ));
             }
         }
         self.virtual_ip.note_outcome(
@@ -237,9 +239,13 @@ impl Shared {
         checks
     }
 
-    fn check_not_draining(&self) -> Result<(), String> {
-        self.auth.is_open().map_err(|fault| fault.message)?;
-        if self.is_leaving() { Err("this gateway is shutting down".to_owned()) } else { Ok(()) }
+    fn check_not_draining(&self) -> Result<(), NotReady> {
+        self.auth.is_open().map_err(|fault| NotReady::Member(fault.message))?;
+        if self.is_leaving() {
+            Err(NotReady::Member("this gateway is shutting down".to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the deadline for loading or unloading a model. A large model takes longer to load than an inference may

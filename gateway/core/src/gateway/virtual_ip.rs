@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_wire::NotReady;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -67,6 +68,6 @@ impl VirtualIp {
         } else {
             Ok(())
         };
-        Check::new("virtual-ip", outcome.map_err(str::to_owned))
+        Check::new("virtual-ip", outcome.map_err(str::to_owned).map_err(NotReady::Member))
     }
 }

@@ -96,8 +96,11 @@ impl Attempt<'_> {
             None => self.infer_locally(target, params, payload).await?,
         };
         // Check again, since the description is refreshed when another version responds.
-        let problem = mismatch()
-            .or_else(|| conform::response(own, params, &reply.result.outputs, &reply.payload).err());
+        let problem = mismatch().or_else(|| {
+            conform::response(own, params, &reply.result.outputs, &reply.payload)
+                .err()
+                .map(|mismatch| mismatch.to_string())
+        });
         target.set_problem(problem.clone());
         if let Some(problem) = problem {
             return Err(unusable(target, &problem, Executed::Yes).into());

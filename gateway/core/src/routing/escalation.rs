@@ -10,8 +10,9 @@ use lineside_gateway_upstream::{
     unsure,
 };
 use lineside_jobs::{NewJob, Owner, Request};
-use lineside_wire::time::unix_ms;
-use lineside_wire::{Fault, FaultCode, InferParams, ModelInfo, Parameter, PayloadBuilder, Task};
+use lineside_wire::{
+    Fault, FaultCode, InferParams, ModelInfo, Parameter, PayloadBuilder, Task, time::unix_ms,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Attempt, Route, Target, image_check};

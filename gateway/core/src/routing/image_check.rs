@@ -16,7 +16,7 @@ use super::{
     Attempt, Target,
     escalation::{document, input},
 };
-use crate::{errors::invalid, worker_pool};
+use crate::worker_pool;
 
 /// The image check of a request that the edge has not served.
 pub(crate) struct StandInCheck {
@@ -42,7 +42,7 @@ impl StandInCheck {
         let measured = worker_pool::run(usize::MAX, move || cluster.measure_image(&image));
         let late =
             |_| Fault::new(FaultCode::DeadlineExceeded, "the request timed out before its image was checked");
-        let measures = timeout_at(attempt.deadline, measured).await.map_err(late)?.map_err(invalid)?;
+        let measures = timeout_at(attempt.deadline, measured).await.map_err(late)??;
         limits.check(measures).failure().map_or(Ok(()), Err)
     }
 

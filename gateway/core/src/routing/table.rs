@@ -259,7 +259,7 @@ impl Target {
         let mismatch = self.with_model(models, |model| conform::models(own, model, task).err())??;
         // No request goes there now, so only a new description can show that the upstream was corrected.
         self.description.refresh_soon();
-        Some(mismatch)
+        Some(mismatch.to_string())
     }
 
     pub(crate) fn count_response(&self, reason: Reason) {

@@ -7,8 +7,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::Serialize;
 
-use super::headers::OptionalHeaders as _;
-use super::query::query_pairs;
+use super::{headers::OptionalHeaders as _, query::query_pairs};
 use crate::flight::Flight;
 
 /// Requests the record, like `?explain` in the query.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, StatusCode, header};
-use lineside_gateway_core::transport::query::query_pairs;
 use lineside_gateway_core::{
     admission::auth::Permission,
     endpoints::{self, CommissioningAction},
@@ -13,6 +12,7 @@ use lineside_gateway_core::{
     transport::{
         body::{self, BodyLimits},
         compression,
+        query::query_pairs,
         response::HttpResponse,
         upload::Upload,
     },

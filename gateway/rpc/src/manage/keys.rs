@@ -15,8 +15,10 @@ use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use super::{management, present};
-use crate::methods::{NoParams, Request};
-use crate::services::Shard;
+use crate::{
+    methods::{NoParams, Request},
+    services::Shard,
+};
 
 /// The maximum wait for a change to take effect at this gateway. It is already on disk, so a timeout is not an error.
 const IN_FORCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,12 +96,12 @@ pub(crate) async fn list(Request { shard, caller, .. }: Request<'_>, _: NoParams
         key["role"] = json!(AccessRole::of(&row.methods.patterns));
         let obstacle = bounds.may_revoke(row).err();
         key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
-        key["why_not_revocable"] = obstacle.into();
+        key["why_not_revocable"] = obstacle.map(|excess| excess.to_string()).into();
         let (is_live, limit) = (row.state == ApiKeyState::Live, shard.shared.auth.key_limit(row));
         key["limit"] = json!(limit.filter(|_| is_live).map(KeyLimit::describe));
         let obstacle = bounds.may_update(row, limit).err();
         key["updatable"] = (is_live && obstacle.is_none()).into();
-        key["why_not_updatable"] = obstacle.into();
+        key["why_not_updatable"] = obstacle.map(|excess| excess.to_string()).into();
         key
     };
     // `create` asks the same function, so a form can offer exactly what it will get.
@@ -139,7 +141,7 @@ pub(crate) async fn create(
         .delegation(caller)
         .with_ca_locked(is_locked)
         .order(request)
-        .map_err(|why| exceeds("create", &why))?;
+        .map_err(|why| exceeds("create", &why.to_string()))?;
     let key = authority.create_key(order.clone(), end, caller.to_string()).await?;
     until_in_force(&shard.shared, || shard.shared.auth.key_of(key.id().0).is_some()).await;
     let KeyMethods { patterns: methods, local_only } = &order.methods;
@@ -165,7 +167,7 @@ pub(crate) async fn update(
     let row = find(&rows, &params.id, &bounds)?;
     let rate = params.rate.map(|rate| rate.map(|rate| rate.0));
     let limit = KeyLimit::updated(auth.key_limit(row), rate, params.burst).map_err(invalid)?;
-    bounds.may_update(row, limit).map_err(|why| exceeds("update", &why))?;
+    bounds.may_update(row, limit).map_err(|why| exceeds("update", &why.to_string()))?;
     authority.update_key(row.id, limit, caller.to_string()).await?;
     until_in_force(&shard.shared, || auth.key_limit(row) == limit).await;
     Ok(json!({"id": row.id.to_string(), "name": row.name, "limit": limit.map(KeyLimit::describe)}))
@@ -178,7 +180,7 @@ pub(crate) async fn revoke(
     let authority = authority(shard)?;
     let (rows, bounds) = (authority.keys().await?, shard.shared.auth.delegation(caller));
     let row = find(&rows, &params.id, &bounds)?;
-    bounds.may_revoke(row).map_err(|why| exceeds("revoke", &why))?;
+    bounds.may_revoke(row).map_err(|why| exceeds("revoke", &why.to_string()))?;
     authority.revoke_key(row.id, caller.to_string()).await?;
     until_in_force(&shard.shared, || shard.shared.auth.key_of(row.id.0).is_none()).await;
     Ok(json!({}))

@@ -11,8 +11,10 @@ use lineside_wire::{Fault, ModelState};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::methods::{NoParams, Request};
-use crate::services::Shard;
+use crate::{
+    methods::{NoParams, Request},
+    services::Shard,
+};
 
 /// The interval for polling a sample's state while it loads.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

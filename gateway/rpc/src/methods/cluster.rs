@@ -35,7 +35,7 @@ pub(super) async fn status(request: Request<'_>, _: NoParams) -> Result<ClusterS
 }
 
 pub(super) async fn health(Request { shard, .. }: Request<'_>, _: NoParams) -> Result<Health, Fault> {
-    let reason = shard.shared.ready(&*shard.cluster).err();
+    let reason = shard.shared.ready(&*shard.cluster).err().map(|reason| reason.to_string());
     Ok(Health { live: true, ready: reason.is_none(), reason })
 }
 

@@ -5,9 +5,10 @@
 use lineside_wire::{Datatype, InferParams, ModelInfo, Tensor, TensorHeader, TensorSpec};
 
 use super::quoted;
+use crate::conform::Mismatch;
 
 /// The target must take the same inputs, and give at least the same outputs.
-pub(super) fn compare(own: &ModelInfo, target: &ModelInfo) -> Result<(), String> {
+pub(super) fn compare(own: &ModelInfo, target: &ModelInfo) -> Result<(), Mismatch> {
     const REMEDY: &str = "tensors can go only to a model with the same signature";
     let name = &own.name;
     for (side, ours, theirs) in
@@ -15,21 +16,23 @@ pub(super) fn compare(own: &ModelInfo, target: &ModelInfo) -> Result<(), String>
     {
         for spec in ours.iter().filter(|_| !theirs.is_empty()) {
             let TensorSpec { name: tensor, datatype, shape } = spec;
-            let other = find(theirs, tensor)
-                .ok_or_else(|| format!("the target lacks the {side} {tensor:?} of {name}: {REMEDY}"))?;
+            let other = find(theirs, tensor).ok_or_else(|| {
+                Mismatch::Model(format!("the target lacks the {side} {tensor:?} of {name}: {REMEDY}"))
+            })?;
             if *datatype != other.datatype || !(other.shape.is_empty() || fits(shape, &other.shape)) {
                 let theirs = quoted(&format!("{} {:?}", other.datatype, other.shape));
-                return Err(format!(
+                return Err(Mismatch::Model(format!(
                     "the target's {side} {tensor:?} is {theirs}, that of {name} is {datatype} {shape:?}: {REMEDY}"
-                ));
+                )));
             }
         }
     }
     match target.inputs.iter().find(|spec| !own.inputs.is_empty() && find(&own.inputs, &spec.name).is_none())
     {
-        Some(spec) => {
-            Err(format!("the target needs the input {}, which {name} lacks: {REMEDY}", quoted(&spec.name)))
-        }
+        Some(spec) => Err(Mismatch::Model(format!(
+            "the target needs the input {}, which {name} lacks: {REMEDY}",
+            quoted(&spec.name)
+        ))),
         None => Ok(()),
     }
 }
@@ -39,9 +42,9 @@ pub(super) fn check(
     own: Option<&ModelInfo>,
     request: &InferParams,
     outputs: &[Tensor],
-) -> Result<(), String> {
+) -> Result<(), Mismatch> {
     if outputs.is_empty() {
-        return Err("the response has no outputs".to_owned());
+        return Err(Mismatch::Response("the response has no outputs".to_owned()));
     }
     let specs = own.map_or(&[][..], |own| &own.outputs);
     let declared = specs.iter().map(|spec| &spec.name).filter(|_| request.outputs.is_empty());
@@ -69,17 +72,17 @@ pub(super) fn expect<'a>(
     name: &str,
     datatype: Datatype,
     shape: &[i64],
-) -> Result<&'a Tensor, String> {
+) -> Result<&'a Tensor, Mismatch> {
     let output = named(outputs, name)?;
     let dims = dimensions(output);
     if output.datatype == datatype && fits(shape, &dims) {
         return Ok(output);
     }
-    Err(format!(
+    Err(Mismatch::Response(format!(
         "the output {} is {} {dims:?}, but {datatype} {shape:?} is expected",
         quoted(name),
         output.datatype
-    ))
+    )))
 }
 
 pub(super) fn first_dimension(input: &TensorHeader) -> Option<i64> {
@@ -87,7 +90,7 @@ pub(super) fn first_dimension(input: &TensorHeader) -> Option<i64> {
 }
 
 /// The classification extension: up to `count` texts, for each row if there are rows.
-fn check_classes(output: &Tensor, count: u32, rows: Option<i64>) -> Result<(), String> {
+fn check_classes(output: &Tensor, count: u32, rows: Option<i64>) -> Result<(), Mismatch> {
     let dims = dimensions(output);
     let has_shape = match dims[..] {
         [classes] => classes <= count.into(),
@@ -97,12 +100,12 @@ fn check_classes(output: &Tensor, count: u32, rows: Option<i64>) -> Result<(), S
     if output.datatype == Datatype::Bytes && has_shape {
         return Ok(());
     }
-    Err(format!(
+    Err(Mismatch::Response(format!(
         "the output {} is {} {dims:?}, but up to {count} classes a row were requested: the target must support the \
          classification extension",
         quoted(&output.name),
         output.datatype
-    ))
+    )))
 }
 
 /// The request's rows. As on a node, a model has rows if the first dimension of all its tensors varies.
@@ -128,9 +131,9 @@ fn find<'a>(specs: &'a [TensorSpec], name: &str) -> Option<&'a TensorSpec> {
     specs.iter().find(|spec| spec.name == name)
 }
 
-fn named<'a>(outputs: &'a [Tensor], name: &str) -> Result<&'a Tensor, String> {
+fn named<'a>(outputs: &'a [Tensor], name: &str) -> Result<&'a Tensor, Mismatch> {
     outputs
         .iter()
         .find(|output| output.name == name)
-        .ok_or_else(|| format!("the output {} is missing", quoted(name)))
+        .ok_or_else(|| Mismatch::Response(format!("the output {} is missing", quoted(name))))
 }

@@ -1,7 +1,10 @@
 use lineside_wire::{bytes_tensor, join_tensors, task_kind::*};
 
 use super::*;
-use crate::prediction::testing::{model, plain, recorded, shortened};
+use crate::{
+    conform::Mismatch,
+    prediction::testing::{model, plain, recorded, shortened},
+};
 
 fn judging(pass: &str, fail: &str) -> TaskOutput {
     TaskOutput {
@@ -27,21 +30,21 @@ fn request(task: Option<Task>) -> InferParams {
     }
 }
 
-fn check(own: Option<&ModelInfo>, request: &InferParams, outputs: &[Tensor]) -> Result<(), String> {
+fn check(own: Option<&ModelInfo>, request: &InferParams, outputs: &[Tensor]) -> Result<(), Mismatch> {
     let (headers, payload) = join_tensors(outputs);
     response(own, request, &headers, &payload.into_chunks().concat().into())
 }
 
-fn predict(own: Option<&ModelInfo>, document: impl AsRef<[u8]>) -> Result<(), String> {
+fn predict(own: Option<&ModelInfo>, document: impl AsRef<[u8]>) -> Result<(), Mismatch> {
     let bytes = bytes_tensor([document.as_ref()]).unwrap();
     let output = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into()).unwrap();
     check(own, &request(Some(Task::Predict)), &[output])
 }
 
 #[track_caller]
-fn rejected(result: Result<(), String>, words: &str) {
+fn rejected(result: Result<(), Mismatch>, words: &str) {
     let reason = result.unwrap_err();
-    assert!(reason.contains(words), "{reason}");
+    assert!(reason.to_string().contains(words), "{reason}");
 }
 
 #[test]

@@ -6,11 +6,13 @@ use serde_json::{
     value::{RawValue, to_raw_value},
 };
 
+use crate::error::FormatError;
+
 /// Converts the bytes of a tensor with so many elements to a flat array.
 ///
 /// # Errors
 /// JSON has no form for them. The text follows the tensor's name.
-pub(super) fn encode(bytes: &[u8], datatype: Datatype, elements: u64) -> Result<Box<RawValue>, String> {
+pub(super) fn encode(bytes: &[u8], datatype: Datatype, elements: u64) -> Result<Box<RawValue>, FormatError> {
     macro_rules! numbers {
         ($type:ty) => {
             bytes.as_chunks().0.iter().map(|bytes| <$type>::from_le_bytes(*bytes)).collect::<Vec<_>>()
@@ -21,7 +23,9 @@ pub(super) fn encode(bytes: &[u8], datatype: Datatype, elements: u64) -> Result<
         ($type:ty) => {{
             let numbers = numbers!($type);
             if !numbers.iter().all(|number| number.is_finite()) {
-                return Err("holds NaN or infinity, which JSON does not have".to_owned());
+                return Err(FormatError::Request(
+                    "holds NaN or infinity, which JSON does not have".to_owned(),
+                ));
             }
             to_raw_value(&numbers)
         }};
@@ -38,18 +42,23 @@ pub(super) fn encode(bytes: &[u8], datatype: Datatype, elements: u64) -> Result<
         Datatype::Int64 => to_raw_value(&numbers!(i64)),
         Datatype::Fp32 => finite!(f32),
         Datatype::Fp64 => finite!(f64),
-        Datatype::Fp16 | Datatype::Bf16 => return Err(format!("is {datatype}, which JSON does not have")),
+        Datatype::Fp16 | Datatype::Bf16 => {
+            return Err(FormatError::Request(format!("is {datatype}, which JSON does not have")));
+        }
         Datatype::Bytes => {
-            let elements = bytes_elements(bytes, elements).map_err(|error| format!("is invalid: {error}"))?;
+            let elements = bytes_elements(bytes, elements)
+                .map_err(|error| FormatError::Request(format!("is invalid: {error}")))?;
             let texts: Result<Vec<_>, _> = elements.into_iter().map(std::str::from_utf8).collect();
-            to_raw_value(&texts.map_err(|_| "holds bytes that are not UTF-8, which JSON does not have")?)
+            to_raw_value(&texts.map_err(|_| {
+                FormatError::Request("holds bytes that are not UTF-8, which JSON does not have".to_owned())
+            })?)
         }
     };
     Ok(json.expect("numbers and texts are JSON"))
 }
 
 /// Converts a flat or nested array to a tensor's bytes. The caller checks their number against the shape.
-pub(super) fn decode(data: &RawValue, datatype: Datatype) -> Result<Vec<u8>, String> {
+pub(super) fn decode(data: &RawValue, datatype: Datatype) -> Result<Vec<u8>, FormatError> {
     // Numbers are parsed from their text, so that each is rounded once.
     macro_rules! numbers {
         ($type:ty) => {
@@ -72,10 +81,12 @@ pub(super) fn decode(data: &RawValue, datatype: Datatype) -> Result<Vec<u8>, Str
         Datatype::Int64 => numbers!(i64),
         Datatype::Fp32 => numbers!(f32),
         Datatype::Fp64 => numbers!(f64),
-        Datatype::Fp16 | Datatype::Bf16 => return Err(format!("{datatype} must be sent as binary data")),
+        Datatype::Fp16 | Datatype::Bf16 => {
+            return Err(FormatError::Response(format!("{datatype} must be sent as binary data")));
+        }
         Datatype::Bytes => strings(data.get()),
     };
-    bytes.ok_or_else(|| format!("`data` has an element that is not {datatype}"))
+    bytes.ok_or_else(|| FormatError::Response(format!("`data` has an element that is not {datatype}")))
 }
 
 /// A `RawValue` is valid JSON, so its punctuation needs no check.

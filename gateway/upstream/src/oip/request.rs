@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json, value::RawValue};
 
 use super::{JSON_LENGTH, json_data, model_path, slice};
-use crate::exchange::HttpCall;
+use crate::{error::FormatError, exchange::HttpCall};
 
 /// The bytes of each input, in pieces; `None` if the payload is shorter than its tensors.
 pub(super) fn inputs(params: &InferParams, payload: &PayloadBuilder) -> Option<Vec<Vec<Bytes>>> {
@@ -45,7 +45,11 @@ pub(super) fn binary(params: &InferParams, tensors: Vec<Vec<Bytes>>, model: &str
 ///
 /// # Errors
 /// JSON cannot carry one of its tensors.
-pub(super) fn json(params: &InferParams, tensors: &[Vec<Bytes>], model: &str) -> Result<HttpCall, String> {
+pub(super) fn json(
+    params: &InferParams,
+    tensors: &[Vec<Bytes>],
+    model: &str,
+) -> Result<HttpCall, FormatError> {
     #[derive(Serialize)]
     struct Input<'a> {
         name: &'a str,
@@ -64,7 +68,8 @@ pub(super) fn json(params: &InferParams, tensors: &[Vec<Bytes>], model: &str) ->
     let mut inputs = Vec::new();
     for (input, pieces) in params.inputs.iter().zip(tensors) {
         let data = json_data::encode(&pieces.concat(), input.datatype, input.shape.iter().product());
-        let data = data.map_err(|problem| format!("the input {:?} {problem}", input.name))?;
+        let data =
+            data.map_err(|problem| FormatError::Request(format!("the input {:?} {problem}", input.name)))?;
         inputs.push(Input { name: &input.name, datatype: input.datatype, shape: &input.shape, data });
     }
     let request = Request { inputs, outputs: outputs(params), parameters: &params.parameters };

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::json_data;
-use crate::UpstreamReply;
+use crate::{UpstreamReply, error::FormatError};
 
 /// Longest JSON of the parameters: they must fit the document of a frame, for callers over QUIC.
 const PARAMETERS_BYTES_MAX: usize = 32 << 10;
@@ -59,10 +59,11 @@ pub(super) struct Layout {
 
 impl Layout {
     /// The outputs are put into the order of `wanted`, which servers need not keep.
-    pub(super) fn parse(json: &[u8], wanted: &[String]) -> Result<Self, String> {
-        let response: Response<'_> = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+    pub(super) fn parse(json: &[u8], wanted: &[String]) -> Result<Self, FormatError> {
+        let response: Response<'_> =
+            serde_json::from_slice(json).map_err(|error| FormatError::Response(error.to_string()))?;
         if response.outputs.len() > TENSORS_MAX {
-            return Err(format!("it has more than {TENSORS_MAX} outputs"));
+            return Err(FormatError::Response(format!("it has more than {TENSORS_MAX} outputs")));
         }
         let mut outputs: Vec<_> = response.outputs.into_iter().enumerate().collect();
         outputs.sort_by_cached_key(|(_, output)| {
@@ -72,16 +73,23 @@ impl Layout {
         for (position, Output { name, datatype, shape, parameters, data }) in outputs {
             let invalid = |problem: &str| format!("output {name:?}: {problem}");
             if shape.len() > RANK_MAX {
-                return Err(invalid("it has too many dimensions"));
+                return Err(FormatError::Response(invalid("it has too many dimensions")));
             }
-            let start = aligned_len(end).ok_or_else(|| invalid("it is too long"))?;
+            let start = aligned_len(end).ok_or_else(|| FormatError::Response(invalid("it is too long")))?;
             if let Some(size) = parameters.and_then(|parameters| parameters.binary_data_size) {
-                end = start.checked_add(size).ok_or_else(|| invalid("it is too long"))?;
+                end = start
+                    .checked_add(size)
+                    .ok_or_else(|| FormatError::Response(invalid("it is too long")))?;
                 binary.insert(position, start..end);
             } else {
-                let data = data.ok_or_else(|| invalid("it has neither `data` nor `binary_data_size`"))?;
-                let bytes = json_data::decode(data, datatype).map_err(|problem| invalid(&problem))?;
-                end = start.checked_add(bytes.len()).ok_or_else(|| invalid("it is too long"))?;
+                let data = data.ok_or_else(|| {
+                    FormatError::Response(invalid("it has neither `data` nor `binary_data_size`"))
+                })?;
+                let bytes = json_data::decode(data, datatype)
+                    .map_err(|problem| FormatError::Response(invalid(&problem.to_string())))?;
+                end = start
+                    .checked_add(bytes.len())
+                    .ok_or_else(|| FormatError::Response(invalid("it is too long")))?;
                 decoded.push((start, bytes));
             }
             headers.push(TensorHeader { name, datatype, shape, byte_length: (end - start) as u64 });
@@ -124,9 +132,12 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    pub(super) fn push(&mut self, mut bytes: &[u8]) -> Result<(), String> {
+    pub(super) fn push(&mut self, mut bytes: &[u8]) -> Result<(), FormatError> {
         while !bytes.is_empty() {
-            let place = self.missing.pop_front().ok_or("bytes follow the last tensor")?;
+            let place = self
+                .missing
+                .pop_front()
+                .ok_or_else(|| FormatError::Response("bytes follow the last tensor".to_owned()))?;
             let (part, rest) = bytes.split_at(bytes.len().min(place.len()));
             let end = place.start + part.len();
             self.payload[place.start..end].copy_from_slice(part);
@@ -139,22 +150,25 @@ impl Decoder {
     }
 
     /// Checks each tensor against its datatype and shape. The reply's `took` is left at zero.
-    pub(super) fn finish(self) -> Result<UpstreamReply, String> {
+    pub(super) fn finish(self) -> Result<UpstreamReply, FormatError> {
         if !self.missing.is_empty() {
-            return Err("the body is shorter than its tensors".to_owned());
+            return Err(FormatError::Response("the body is shorter than its tensors".to_owned()));
         }
         let payload = Bytes::from(self.payload);
-        split_tensors(self.reply.outputs.clone(), &payload).map_err(|fault| fault.message)?;
+        split_tensors(self.reply.outputs.clone(), &payload)
+            .map_err(|fault| FormatError::Response(fault.message))?;
         Ok(UpstreamReply { payload, ..self.reply })
     }
 }
 
-fn parameters(json: &RawValue) -> Result<Parameters, String> {
+fn parameters(json: &RawValue) -> Result<Parameters, FormatError> {
     if json.get().len() > PARAMETERS_BYTES_MAX {
-        return Err(format!("its parameters are longer than {PARAMETERS_BYTES_MAX} bytes"));
+        return Err(FormatError::Response(format!(
+            "its parameters are longer than {PARAMETERS_BYTES_MAX} bytes"
+        )));
     }
     let all: BTreeMap<String, &RawValue> =
-        serde_json::from_str(json.get()).map_err(|error| error.to_string())?;
+        serde_json::from_str(json.get()).map_err(|error| FormatError::Response(error.to_string()))?;
     let own = all.into_iter().filter(|(name, _)| !ROUTING_PARAMETERS.contains(&name.as_str()));
     // The protocol has scalars only, but MLServer adds `"headers": {}` and nulls.
     Ok(own
@@ -168,11 +182,11 @@ pub fn fuzz_response(body: &[u8]) {
     drop(crate::lineside::prediction(body));
 }
 
-fn decode(body: &[u8], wanted: &[String], chunk_bytes: usize) -> Result<UpstreamReply, String> {
+fn decode(body: &[u8], wanted: &[String], chunk_bytes: usize) -> Result<UpstreamReply, FormatError> {
     let mut parts = body.splitn(2, |byte| *byte == b'\n');
     let layout = Layout::parse(parts.next().unwrap_or_default(), wanted)?;
     if layout.length() > 1 << 20 {
-        return Err("too long".to_owned());
+        return Err(FormatError::Response("too long".to_owned()));
     }
     let mut decoder = layout.into_decoder();
     parts.next().unwrap_or_default().chunks(chunk_bytes).try_for_each(|chunk| decoder.push(chunk))?;
@@ -191,7 +205,7 @@ mod tests {
         binary: &[u8],
         wanted: &[String],
         chunk_bytes: usize,
-    ) -> Result<Vec<Vec<u8>>, String> {
+    ) -> Result<Vec<Vec<u8>>, FormatError> {
         let body = [json!({ "outputs": outputs }).to_string().as_bytes(), b"\n", binary].concat();
         let reply = decode(&body, wanted, chunk_bytes)?;
         Ok(split_tensors(reply.outputs, &reply.payload)
@@ -201,7 +215,7 @@ mod tests {
             .collect())
     }
 
-    fn from_json(datatype: &str, elements: u64, data: &Value) -> Result<Vec<u8>, String> {
+    fn from_json(datatype: &str, elements: u64, data: &Value) -> Result<Vec<u8>, FormatError> {
         let output = json!([{ "name": "y", "datatype": datatype, "shape": [elements], "data": data }]);
         tensors(&output, b"", &[], 1).map(|tensors| tensors.concat())
     }

@@ -12,7 +12,8 @@ use serde_json::{Value, json, value::RawValue};
 
 use super::{JSON, completion::Usage, errors::ResponseError};
 use crate::{
-    Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply, config::Protocol, exchange::HttpCall,
+    Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply, config::Protocol,
+    error::FormatError, exchange::HttpCall,
 };
 
 /// Most texts of one request, as at OpenAI and on a node.
@@ -82,25 +83,32 @@ fn encode(
     payload: &PayloadBuilder,
     protocol: Protocol,
     model: &str,
-) -> Result<(HttpCall, Expected), String> {
+) -> Result<(HttpCall, Expected), FormatError> {
     if params.task != Some(Task::Embed) {
-        return Err(
-            "OpenAI's protocol has only generations and embeddings, no tensors and no predictions".to_owned()
-        );
+        return Err(FormatError::Request(
+            "OpenAI's protocol has only generations and embeddings, no tensors and no predictions".to_owned(),
+        ));
     }
     if !params.classification.is_empty() {
-        return Err("embeddings have no classification".to_owned());
+        return Err(FormatError::Request("embeddings have no classification".to_owned()));
     }
     let is_wanted = |name: &&&str| params.outputs.iter().any(|output| output == **name);
     if OUTPUTS.iter().filter(is_wanted).count() != params.outputs.len() {
-        return Err(format!("the outputs of embeddings are {}, each at most once", OUTPUTS.join(" and ")));
+        return Err(FormatError::Request(format!(
+            "the outputs of embeddings are {}, each at most once",
+            OUTPUTS.join(" and ")
+        )));
     }
     // Base64 has a third of the bytes. Servers that do not know it send numbers.
     let mut fields = json!({"model": model, "encoding_format": "base64"});
     match params.version {
         Some(version) if protocol == Protocol::Lineside => fields["version"] = version.to_string().into(),
         None | Some(ModelVersion::ONLY) => {}
-        Some(_) => return Err("OpenAI's protocol has no versions: leave the version out".to_owned()),
+        Some(_) => {
+            return Err(FormatError::Request(
+                "OpenAI's protocol has no versions: leave the version out".to_owned(),
+            ));
+        }
     }
     // Unlike the task, `/v1/embeddings` does not truncate by default.
     if protocol == Protocol::Lineside && !params.parameters.contains_key(Task::TRUNCATE_DEFAULT) {
@@ -118,13 +126,14 @@ fn encode(
             // Another server truncates a long text or rejects it, and cannot be told which.
             ("truncate", Parameter::Bool(true)) | (Task::TRUNCATE_DEFAULT, _) => {}
             _ => {
-                return Err(format!(
+                return Err(FormatError::Request(format!(
                     "OpenAI's protocol cannot carry the parameter {name} with this value: leave it out"
-                ));
+                )));
             }
         }
     }
-    let inputs = split_pieces(params.inputs.clone(), payload.clone()).map_err(|fault| fault.message)?;
+    let inputs = split_pieces(params.inputs.clone(), payload.clone())
+        .map_err(|fault| FormatError::Request(fault.message))?;
     let (input, texts) = input_json(&inputs)?;
     let expected = Expected { texts, dimensions: fields.get("dimensions").and_then(Value::as_u64) };
     // A token has at least one byte.
@@ -136,7 +145,7 @@ fn encode(
 }
 
 /// Returns the JSON of `input`, and the number of its texts.
-fn input_json(inputs: &[Tensor]) -> Result<(Vec<u8>, usize), String> {
+fn input_json(inputs: &[Tensor]) -> Result<(Vec<u8>, usize), FormatError> {
     let form = || {
         format!(
             "embeddings take one input, {} or {}, of BYTES with 1 to {TEXTS_MAX} elements",
@@ -144,22 +153,29 @@ fn input_json(inputs: &[Tensor]) -> Result<(Vec<u8>, usize), String> {
             Task::TOKENS
         )
     };
-    let [input] = inputs else { return Err(form()) };
+    let [input] = inputs else { return Err(FormatError::Request(form())) };
     let (Datatype::Bytes, &[count @ 1..=TEXTS_MAX]) = (input.datatype, input.shape.dims()) else {
-        return Err(form());
+        return Err(FormatError::Request(form()));
     };
-    let elements = bytes_elements(&input.bytes, count).map_err(|error| error.to_string())?;
+    let elements =
+        bytes_elements(&input.bytes, count).map_err(|error| FormatError::Request(error.to_string()))?;
     let json = if input.name == Task::TEXT {
         let texts: Result<Vec<_>, _> = elements.iter().map(|text| str::from_utf8(text)).collect();
-        serde_json::to_vec(&texts.map_err(|_| "a text is not UTF-8")?)
+        serde_json::to_vec(&texts.map_err(|_| FormatError::Request("a text is not UTF-8".to_owned()))?)
     } else if input.name == Task::TOKENS {
         let tokens = |bytes: &&[u8]| match bytes.as_chunks::<4>() {
             (tokens, []) => Ok(tokens.iter().copied().map(u32::from_le_bytes).collect()),
             _ => Err("tokens are not four bytes each"),
         };
-        serde_json::to_vec(&elements.iter().map(tokens).collect::<Result<Vec<Vec<u32>>, _>>()?)
+        serde_json::to_vec(
+            &elements
+                .iter()
+                .map(tokens)
+                .collect::<Result<Vec<Vec<u32>>, _>>()
+                .map_err(|error| FormatError::Request(error.to_owned()))?,
+        )
     } else {
-        return Err(form());
+        return Err(FormatError::Request(form()));
     };
     Ok((json.expect("texts and numbers are JSON"), elements.len()))
 }

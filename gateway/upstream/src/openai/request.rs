@@ -12,7 +12,7 @@ use super::{
     images,
     tool_calls::{arguments_text, call_id},
 };
-use crate::{config::Protocol, exchange::HttpCall};
+use crate::{config::Protocol, error::FormatError, exchange::HttpCall};
 
 /// `max_tokens` of a request without one, where the budget needs an upper bound. It is about two pages of text.
 pub(super) const BUDGET_MAX_TOKENS: u32 = 1024;
@@ -155,24 +155,32 @@ pub(super) fn encode(
     params: &GenerateParams,
     prompt: &[u8],
     target: Target<'_>,
-) -> Result<(HttpCall, Expected), String> {
+) -> Result<(HttpCall, Expected), FormatError> {
     if prompt.len() > PROMPT_BYTES_MAX {
-        return Err(format!("the prompt has {} bytes: at most {PROMPT_BYTES_MAX} are allowed", prompt.len()));
+        return Err(FormatError::Request(format!(
+            "the prompt has {} bytes: at most {PROMPT_BYTES_MAX} are allowed",
+            prompt.len()
+        )));
     }
-    let mut document: Document<'_> =
-        serde_json::from_slice(prompt).map_err(|error| format!("the prompt cannot be read: {error}"))?;
+    let mut document: Document<'_> = serde_json::from_slice(prompt)
+        .map_err(|error| FormatError::Request(format!("the prompt cannot be read: {error}")))?;
     let is_chat = document.messages.is_some();
     document.messages.iter_mut().for_each(|messages| complete_tool_messages(messages));
     for message in document.messages.iter_mut().flatten() {
         if let Some(images) = message.images.take().filter(|images| !images.is_empty()) {
-            message.content = Some(images::content_with(message.content.as_deref(), &images)?);
+            message.content = Some(
+                images::content_with(message.content.as_deref(), &images)
+                    .map_err(|error| FormatError::Request(error.to_owned()))?,
+            );
         }
     }
     let expected = Expected {
         has_effort: document.reasoning_effort.is_some(),
         max_tokens: params.max_tokens.or(target.limits_tokens.then_some(BUDGET_MAX_TOKENS)),
         logprobs: params.logprobs,
-        requires_tool_call: document.choose_tools(target.protocol)?,
+        requires_tool_call: document
+            .choose_tools(target.protocol)
+            .map_err(|error| FormatError::Request(error.to_owned()))?,
         has_tools: document.tools.is_some(),
         is_single_call: document.parallel_tool_calls == Some(false),
         may_drop_tools: document.may_drop.iter().flatten().any(|what| what == "tools"),
@@ -183,7 +191,7 @@ pub(super) fn encode(
         },
         has_empty_tokens: target.protocol == Protocol::Lineside,
     };
-    check(params, &document, target)?;
+    check(params, &document, target).map_err(|error| FormatError::Request(error.to_owned()))?;
     document.translate_reasoning(target);
     // Alone it changes nothing, and OpenAI rejects it.
     document.repeat_last_n.take_if(|_| params.repetition_penalty.is_none());

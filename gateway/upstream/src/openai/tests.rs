@@ -319,7 +319,7 @@ fn token_budget_bounds_every_request() {
     let image =
         br#"{"messages":[{"role":"user","content":[{"type":"image_url","image_url":{"url":"data:,"}}]}]}"#;
     assert!(request::encode(&params(), image, OPENAI).is_ok());
-    assert!(request::encode(&params(), image, limited).unwrap_err().contains("tokens_per_day"));
+    assert!(request::encode(&params(), image, limited).unwrap_err().to_string().contains("tokens_per_day"));
 }
 
 #[test]
@@ -339,7 +339,7 @@ fn what_cannot_be_carried_is_named() {
         (params(), r#"{"messages":[],"tool_choice":"required"}"#, "tool_choice"),
     ] {
         let problem = request::encode(&params, prompt.as_bytes(), OPENAI).unwrap_err();
-        assert!(problem.contains(words), "{problem}");
+        assert!(problem.to_string().contains(words), "{problem}");
     }
 }
 

@@ -8,7 +8,7 @@ use lineside_certs::system_roots;
 
 use super::link_error;
 use crate::{
-    BrokerConfig, SaslMechanism,
+    BrokerConfig, InvalidBroker, SaslMechanism,
     server::{Server, password, reject_password},
     session::{CONNECT_TIMEOUT, LinkError},
 };
@@ -17,7 +17,7 @@ use crate::{
 const SCHEMES: [(&str, u16); 2] = [("kafka", 9092), ("kafkas", 9093)];
 
 /// Parses the comma-separated bootstrap servers of a URL. Any one that responds reveals the rest of the cluster.
-pub(crate) fn servers(url: &str) -> Result<Vec<Server>, String> {
+pub(crate) fn servers(url: &str) -> Result<Vec<Server>, InvalidBroker> {
     let (scheme, hosts) = url.split_once("://").unwrap_or_default();
     reject_password(hosts)?;
     hosts.split(',').map(|host| Server::of(&format!("{scheme}://{host}"), SCHEMES)).collect()
@@ -25,7 +25,7 @@ pub(crate) fn servers(url: &str) -> Result<Vec<Server>, String> {
 
 /// Connects to the first server that responds, and authenticates.
 pub(super) async fn connect(config: &BrokerConfig) -> Result<Cluster, LinkError> {
-    let servers = servers(&config.url).map_err(LinkError)?;
+    let servers = servers(&config.url).map_err(|error| LinkError(error.to_string()))?;
     let address = |server: &Server| match &*server.host {
         host if host.contains(':') => format!("[{host}]:{}", server.port),
         host => format!("{host}:{}", server.port),
@@ -47,7 +47,8 @@ pub(super) async fn connect(config: &BrokerConfig) -> Result<Cluster, LinkError>
 fn auth_configs(config: &BrokerConfig, server: &Server) -> Result<Vec<AuthConfig>, LinkError> {
     let mut auth_configs = match &server.user {
         Some(user) => {
-            let password = password(config.password_file.as_deref()).map_err(LinkError)?;
+            let password =
+                password(config.password_file.as_deref()).map_err(|error| LinkError(error.to_string()))?;
             let auth = |auth: fn(String, String) -> AuthConfig| auth(user.clone(), password.clone());
             let sha512 = auth(AuthConfig::sasl_scram_sha512);
             let (sha256, plain) = (auth(AuthConfig::sasl_scram_sha256), auth(AuthConfig::sasl_plain));
@@ -93,7 +94,7 @@ mod tests {
             ["a.lan:9092", "kafka://", "kafka://a.lan,", "kafka://press:secret@a.lan", "http://a.lan"]
         {
             let why = servers(wrong).unwrap_err();
-            assert!(!why.contains("secret"), "{why}");
+            assert!(!why.to_string().contains("secret"), "{why}");
         }
     }
 

@@ -124,7 +124,7 @@ impl Link for Mqtt3 {
     async fn respond(&self, to: &str, response: &Response) -> Result<Delivery, LinkError> {
         let address = match self.topics.address(to) {
             Ok(address) => address,
-            Err(why) => return Ok(Delivery::Undeliverable(why)),
+            Err(why) => return Ok(Delivery::Undeliverable(why.to_string())),
         };
         let options = PublishOptions::new(QoS::AtLeastOnce);
         let sent = self.client.publish_tracked(address.topic, response.body.clone(), options).await;

@@ -209,7 +209,7 @@ impl Link for Mqtt5 {
     async fn respond(&self, to: &str, response: &Response) -> Result<Delivery, LinkError> {
         let address = match self.topics.address(to) {
             Ok(address) => address,
-            Err(why) => return Ok(Delivery::Undeliverable(why)),
+            Err(why) => return Ok(Delivery::Undeliverable(why.to_string())),
         };
         let correlation = address.correlation();
         let head = HEAD_BYTES_MAX + address.topic.len() + correlation.as_ref().map_or(0, Bytes::len);

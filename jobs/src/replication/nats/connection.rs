@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Handle, Nats, timeouts::REQUEST_TIMEOUT};
 use crate::replication::{
-    Replica, ReplicaState,
+    Replica, ReplicaState, ReplicationError,
     address::{Address, NatsConfig, Password},
 };
 
@@ -86,7 +86,7 @@ impl Nats {
         }
     }
 
-    fn update_status(&self, config: &Arc<NatsConfig>, health: Result<Health, String>) {
+    fn update_status(&self, config: &Arc<NatsConfig>, health: Result<Health, ReplicationError>) {
         let mut link = self.link_mut();
         if !link.config.as_ref().is_some_and(|now| Arc::ptr_eq(now, config)) {
             // The configuration changed during the check.
@@ -110,7 +110,7 @@ impl Nats {
                 link.down_since.get_or_insert_with(Instant::now);
                 link.status.is_up = false;
                 link.status.replicas.clear();
-                link.status.problem = Some(why);
+                link.status.problem = Some(why.to_string());
             }
         }
         let (now, setting) = (link.status.clone(), config.setting());
@@ -128,7 +128,7 @@ impl Nats {
         &self,
         config: &Arc<NatsConfig>,
         connected: &mut Option<Connected>,
-    ) -> Result<Health, String> {
+    ) -> Result<Health, ReplicationError> {
         let current = match connected.take().filter(|before| Arc::ptr_eq(&before.config, config)) {
             Some(same) => connected.insert(same),
             None => connected.insert(Connected::new(config).await?),
@@ -141,6 +141,7 @@ impl Nats {
                 config.setting(),
                 config.names().join(", ")
             ))
+            .map_err(ReplicationError::Unavailable)
         };
         // The server may be partitioned, or the client may have given up reconnecting.
         if current.cut_off.is_due(health.is_ok(), Instant::now()) {
@@ -150,16 +151,19 @@ impl Nats {
     }
 
     /// Queries the connected server for the state of the stream.
-    async fn probe(&self, Connected { config, client, context, .. }: &Connected) -> Result<Health, String> {
+    async fn probe(
+        &self,
+        Connected { config, client, context, .. }: &Connected,
+    ) -> Result<Health, ReplicationError> {
         let server = client.server_info();
         check_version(&server)?;
         let Some(stream) = self.timeouts.run(0, self.open(context, &server, config)).await else {
             // A failed machine does not close its connections. Pings would also close one that is only slow.
             drop(client.force_reconnect().await);
-            return Err(format!(
+            return Err(ReplicationError::Unavailable(format!(
                 "the servers in {} do not respond in time: they have no majority, or the link is below 1 Mbit/s",
                 config.setting()
-            ));
+            )));
         };
         assess(Handle { context: context.clone(), stream: stream? }, config)
     }
@@ -170,7 +174,7 @@ impl Nats {
         context: &Context,
         server: &ServerInfo,
         config: &NatsConfig,
-    ) -> Result<Stream, String> {
+    ) -> Result<Stream, ReplicationError> {
         let (wanted, setting) = (config.copies(), config.setting());
         let stream = match context.get_stream(&self.name).await {
             Ok(stream) => stream,
@@ -178,28 +182,30 @@ impl Nats {
                 GetStreamErrorKind::JetStream(error) if error.error_code() == ErrorCode::STREAM_NOT_FOUND => {
                     let created = context.create_stream(self.stream_config(wanted)).await;
                     created.map_err(|error| {
-                        format!(
+                        ReplicationError::Unavailable(format!(
                             "the servers in {setting} cannot create a stream with {wanted} replicas: {error}"
-                        )
+                        ))
                     })?
                 }
                 _ if !server.jetstream => {
-                    return Err(format!(
+                    return Err(ReplicationError::Unavailable(format!(
                         "{} runs without JetStream: add `jetstream {{ store_dir: … }}` to its configuration",
                         server.server_name
-                    ));
+                    )));
                 }
                 _ => {
-                    return Err(format!(
+                    return Err(ReplicationError::Unavailable(format!(
                         "too few of the servers in {setting} are available: a majority must be running ({error})"
-                    ));
+                    )));
                 }
             },
         };
         if stream.cached_info().config.num_replicas < wanted {
             let config = Config { num_replicas: wanted, ..stream.cached_info().config.clone() };
             context.update_stream(config).await.map_err(|error| {
-                format!("the servers in {setting} do not keep {wanted} replicas of their data: {error}")
+                ReplicationError::Unavailable(format!(
+                    "the servers in {setting} do not keep {wanted} replicas of their data: {error}"
+                ))
             })?;
         }
         Ok(stream)
@@ -224,19 +230,24 @@ impl Nats {
 }
 
 impl Connected {
-    async fn new(config: &Arc<NatsConfig>) -> Result<Self, String> {
+    async fn new(config: &Arc<NatsConfig>) -> Result<Self, ReplicationError> {
         let client = connect(config).await?;
         let context = ContextBuilder::new().timeout(LIBRARY_TIMEOUT).build(client.clone());
         Ok(Self { config: Arc::clone(config), client, context, cut_off: CutOff::default() })
     }
 }
 
-async fn connect(config: &NatsConfig) -> Result<Client, String> {
+async fn connect(config: &NatsConfig) -> Result<Client, ReplicationError> {
     let setting = config.setting();
-    let servers = config.servers.iter().map(|url| Address::of(url)).collect::<Result<Vec<_>, _>>()?;
-    let first = servers
-        .first()
-        .ok_or_else(|| format!("the connection to the servers in {setting} is not open yet"))?;
+    let servers = config
+        .servers
+        .iter()
+        .map(|url| Address::of(url))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(ReplicationError::Unavailable)?;
+    let first = servers.first().ok_or_else(|| {
+        ReplicationError::Unavailable(format!("the connection to the servers in {setting} is not open yet"))
+    })?;
     let mut options = match first.user.map(ToOwned::to_owned) {
         Some(user) => {
             let from = config.password.clone();
@@ -254,17 +265,20 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
         None => ConnectOptions::new(),
     };
     if first.is_secure {
-        let roots = config
-            .ca_file
-            .clone()
-            .or_else(system_roots)
-            .ok_or("this machine has no trusted CAs: install ca-certificates, or set jobs.nats_ca")?;
-        let tls = outside_client_config(&roots).map_err(|error| format!("{}: {error}", roots.display()))?;
+        let roots = config.ca_file.clone().or_else(system_roots).ok_or_else(|| {
+            ReplicationError::Unavailable(
+                "this machine has no trusted CAs: install ca-certificates, or set jobs.nats_ca".to_owned(),
+            )
+        })?;
+        let tls = outside_client_config(&roots)
+            .map_err(|error| ReplicationError::Unavailable(format!("{}: {error}", roots.display())))?;
         options = options.require_tls(true).tls_client_config((*tls).clone());
     }
     let scheme = if first.is_secure { "tls" } else { "nats" };
     let addresses = servers.iter().map(|server| format!("{scheme}://{}", server.host).parse());
-    let addresses = addresses.collect::<Result<Vec<ServerAddr>, _>>().map_err(|error| error.to_string())?;
+    let addresses = addresses
+        .collect::<Result<Vec<ServerAddr>, _>>()
+        .map_err(|error| ReplicationError::Unavailable(error.to_string()))?;
     let options = options
         .name("lineside")
         // Use only the configured servers.
@@ -277,18 +291,22 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
         });
     let connected = options.connect(addresses).await;
     connected.map_err(|error| {
-        format!("none of the servers in {setting} accepts this gateway's connection: {error}")
+        ReplicationError::Unavailable(format!(
+            "none of the servers in {setting} accepts this gateway's connection: {error}"
+        ))
     })
 }
 
 /// Derives the health of replication from the stream's state.
-fn assess(handle: Handle, config: &NatsConfig) -> Result<Health, String> {
+fn assess(handle: Handle, config: &NatsConfig) -> Result<Health, ReplicationError> {
     let Info { config: stream, cluster, .. } = handle.stream.cached_info();
     let copies = u8::try_from(stream.num_replicas).unwrap_or(u8::MAX);
     let cluster = cluster.clone().unwrap_or_default();
     if copies > 1 && cluster.leader.is_none() {
         let setting = config.setting();
-        return Err(format!("the servers in {setting} have no majority, or are electing a leader"));
+        return Err(ReplicationError::Unavailable(format!(
+            "the servers in {setting} have no majority, or are electing a leader"
+        )));
     }
     let replica = |name: &str, state| Replica { name: config.name_of(name).to_owned(), state };
     let leader = cluster.leader.iter().map(|leader| replica(leader, ReplicaState::Current));
@@ -323,29 +341,29 @@ fn assess(handle: Handle, config: &NatsConfig) -> Result<Health, String> {
     Ok(Health { copies, replicas, problem, handle })
 }
 
-fn check_version(server: &ServerInfo) -> Result<(), String> {
+fn check_version(server: &ServerInfo) -> Result<(), ReplicationError> {
     let mut numbers = server.version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
     if version >= VERSION_MIN {
         return Ok(());
     }
     let (major, minor) = VERSION_MIN;
-    Err(format!(
+    Err(ReplicationError::Unavailable(format!(
         "{} is NATS {}, but job replication needs at least {major}.{minor}: install a newer one",
         server.server_name, server.version
-    ))
+    )))
 }
 
 /// Returns the password, without the trailing newline if it comes from a file.
-fn password(from: Option<&Password>) -> Result<Option<String>, String> {
+fn password(from: Option<&Password>) -> Result<Option<String>, ReplicationError> {
     let file = match from {
         None => return Ok(None),
         Some(Password::Value(secret)) => return Ok(Some(secret.as_str().to_owned())),
         Some(Password::File(file)) => file,
     };
-    lineside_disk::secret::read(file)
-        .map(Some)
-        .map_err(|why| format!("jobs.nats_password_file {} {why}", file.display()))
+    lineside_disk::secret::read(file).map(Some).map_err(|why| {
+        ReplicationError::Unavailable(format!("jobs.nats_password_file {} {why}", file.display()))
+    })
 }
 
 #[cfg(test)]
@@ -376,7 +394,10 @@ mod tests {
             assert_eq!(check_version(&server(version)), Ok(()), "{version}");
         }
         for version in ["2.9.10", "2.11.99", "1.4", ""] {
-            assert!(check_version(&server(version)).is_err_and(|why| why.contains("newer")), "{version}");
+            assert!(
+                check_version(&server(version)).is_err_and(|why| why.to_string().contains("newer")),
+                "{version}"
+            );
         }
     }
 }

@@ -12,7 +12,9 @@ use lineside_wire::{SettingsRevision, fingerprint};
 use serde_json::{Map, Value};
 
 use super::TRIGGER;
-use crate::{Config, InvalidConfig, Mistake, keys::is_name, load_pushed, merge::entries, tables::REMOVE};
+use crate::{
+    ChangeError, Config, InvalidConfig, Mistake, keys::is_name, load_pushed, merge::entries, tables::REMOVE,
+};
 
 const PASSWORD_KEY: &str = "camera_password_file";
 const CERTIFICATE_KEY: &str = "camera_ca_file";
@@ -122,32 +124,36 @@ impl Draft {
         [password, certificate]: [FileChange; 2],
         own: &Config,
         nonce: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ChangeError> {
         let is_reserved =
             |key: &&String| key.ends_with("_file") || ["camera_command", REMOVE].contains(&key.as_str());
         if let Some(key) = keys.keys().find(is_reserved) {
-            return Err(format!(
+            return Err(ChangeError::Invalid(format!(
                 "{key:?} cannot be set here: only an administrator names a program or a file"
-            ));
+            )));
         }
         let text = |key| keys.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (name, camera) = (text("name"), text("camera"));
         if !is_name(&name) {
-            return Err("name must be 1 to 48 letters, digits, '-', '_' or '.'".to_owned());
+            return Err(ChangeError::Invalid(
+                "name must be 1 to 48 letters, digits, '-', '_' or '.'".to_owned(),
+            ));
         }
         if holds_secret(&camera) {
-            return Err(
+            return Err(ChangeError::Invalid(
                 "the camera's address has a login, which every member would get: enter the user and the \
                         password in their own fields"
                     .to_owned(),
-            );
+            ));
         }
         let previous = previous.filter(|old| old.get("camera") == keys.get("camera"));
         let newcomer =
             previous.and_then(|old| members(&keys).find(|new| members(old).all(|old| old != *new)));
         let [old_password, old_certificate] = previous.map(files).unwrap_or_default();
         if let (Some(member), Some(_), FileChange::Keep) = (newcomer, &old_certificate, certificate) {
-            return Err(format!("{member} lacks the camera's certificate: enter it again, or remove it"));
+            return Err(ChangeError::Invalid(format!(
+                "{member} lacks the camera's certificate: enter it again, or remove it"
+            )));
         }
         let old_password = old_password.filter(|_| newcomer.is_none());
         let file = |change, old, extension| match change {
@@ -163,17 +169,18 @@ impl Draft {
             file(certificate, old_certificate, "pem"),
         ];
         if has_user != files[0].is_some() {
-            return Err(
+            return Err(ChangeError::Invalid(
                 "a login needs both camera_user and the password; a stored password is dropped when the \
                         camera's address or a member changes"
                     .to_owned(),
-            );
+            ));
         }
         let named = [PASSWORD_KEY, CERTIFICATE_KEY].into_iter().zip(&files);
         keys.extend(named.filter_map(|(key, file)| Some((key.to_owned(), file.clone()?.into()))));
 
         let text = write(&keys)?;
-        let mut settings = load_pushed(&text, own).map_err(|invalid| explain(&invalid))?;
+        let mut settings =
+            load_pushed(&text, own).map_err(|invalid| ChangeError::Invalid(explain(&invalid)))?;
         // Whatever the keys were, the CA host signs only one station, without a command or a foreign file.
         let is_one_station = entries(&text).into_keys().eq([format!("stations.{name}")]);
         let has_own_files = settings.files().len() == files.iter().flatten().count();
@@ -181,9 +188,9 @@ impl Draft {
             Some(config) if is_one_station && has_own_files && !config.has_command() => {
                 Ok(Self { text, config, files })
             }
-            Some(_) | None => {
-                Err("the settings must be those of one station, without a program or a file".to_owned())
-            }
+            Some(_) | None => Err(ChangeError::Invalid(
+                "the settings must be those of one station, without a program or a file".to_owned(),
+            )),
         }
     }
 }
@@ -192,7 +199,7 @@ impl Draft {
 ///
 /// # Errors
 /// A key or a value is not valid TOML, or the text is too long.
-pub fn write(keys: &Keys) -> Result<String, String> {
+pub fn write(keys: &Keys) -> Result<String, ChangeError> {
     let own = Vec::from_iter(keys.iter().filter(|(key, value)| *key != TRIGGER || !value.is_object()));
     let trigger = keys
         .get(TRIGGER)
@@ -209,11 +216,14 @@ pub fn write(keys: &Keys) -> Result<String, String> {
             let invalid =
                 || format!("{:?} is not a key with a value", key.chars().take(64).collect::<String>());
             // Writing to a String cannot fail.
-            let _ = writeln!(text, "{key} = {}", value.ok_or_else(invalid)?);
+            let _ = writeln!(text, "{key} = {}", value.ok_or_else(invalid).map_err(ChangeError::Invalid)?);
         }
     }
     if text.len() > TEXT_BYTES_MAX {
-        return Err(format!("the settings of one station have at most {} KiB", TEXT_BYTES_MAX >> 10));
+        return Err(ChangeError::Invalid(format!(
+            "the settings of one station have at most {} KiB",
+            TEXT_BYTES_MAX >> 10
+        )));
     }
     Ok(text)
 }
@@ -237,7 +247,7 @@ mod tests {
 
     use super::{FileChange::*, *};
 
-    fn draft(changes: &Value, previous: Option<&Keys>, password: FileChange) -> Result<Draft, String> {
+    fn draft(changes: &Value, previous: Option<&Keys>, password: FileChange) -> Result<Draft, ChangeError> {
         let mut keys =
             json!({"name": "cell", "member": "press", "model": "m", "camera": "http://10.0.0.7/a.jpg"});
         keys.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -263,7 +273,7 @@ mod tests {
         ];
         for changes in beyond {
             let error = draft(&changes, None, Keep).unwrap_err();
-            assert!(!error.contains("secret"), "{error}");
+            assert!(!error.to_string().contains("secret"), "{error}");
         }
         let timer = json!({"region": [1, 2, 30, 40], "trigger": {"kind": "timer", "interval": "2s"}});
         let Draft { text, config, .. } = draft(&timer, None, Keep).unwrap();
@@ -299,7 +309,12 @@ mod tests {
             json!({"camera_user": "u", "member": "weld"}),
             json!({"camera_user": "u", "standby": "weld"}),
         ] {
-            assert!(draft(&moved, Some(&old), Keep).unwrap_err().contains("stored password is dropped"));
+            assert!(
+                draft(&moved, Some(&old), Keep)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("stored password is dropped")
+            );
         }
     }
 }

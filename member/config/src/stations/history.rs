@@ -10,8 +10,7 @@ use super::{
     draft::{self, Keys},
     recipes,
 };
-use crate::Stamp;
-use crate::push_header::PushHeader;
+use crate::{Stamp, push_header::PushHeader};
 
 /// The keys of a table that [`changes`] compares as recipes.
 const RECIPE_KEYS: [&str; 5] = ["model", "version", "threshold", "recipe_name", "recipes"];

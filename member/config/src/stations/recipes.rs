@@ -176,6 +176,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ChangeError;
     use crate::draft::{Draft, FileChange::Keep};
 
     fn station(more: &Value) -> Keys {
@@ -186,7 +187,7 @@ mod tests {
         keys
     }
 
-    fn load(keys: &Keys) -> Result<BTreeMap<u16, Recipe>, String> {
+    fn load(keys: &Keys) -> Result<BTreeMap<u16, Recipe>, ChangeError> {
         Draft::new(keys.clone(), None, [Keep, Keep], &Config::default(), "")
             .map(|draft| draft.config.all_recipes())
     }
@@ -218,7 +219,7 @@ mod tests {
             (json!({"1": {"model": "caps"}, "2": 7}), "stations.recipes"),
         ] {
             let error = load(&station(&json!({"recipes": recipes}))).unwrap_err();
-            assert!(error.contains(words), "{error}");
+            assert!(error.to_string().contains(words), "{error}");
         }
     }
 }

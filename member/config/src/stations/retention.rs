@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use lineside_wire::SettingsRevision;
 
-use crate::push_header::PushHeader;
-use crate::{merge::entries, revisions::bytes};
+use crate::{merge::entries, push_header::PushHeader, revisions::bytes};
 
 /// The maximum number of recent revisions that are retained whatever they set, and the limit on their total text.
 const RECENT_MAX: usize = 128;

@@ -6,8 +6,7 @@ use lineside_gateway::upstream::config::*;
 use lineside_wire::{RevisionId, SettingsRevision};
 
 use super::*;
-use crate::push_header::REPLACES_ALL;
-use crate::{merge::merge, revisions::RevisionLog};
+use crate::{merge::merge, push_header::REPLACES_ALL, revisions::RevisionLog};
 
 const HQ: &str = "[[upstreams]]\nname = 'hq'\nurls = 'https://hq.test'\nprotocol = 'lineside'\n";
 

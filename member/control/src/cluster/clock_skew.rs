@@ -9,8 +9,7 @@ use std::{
 };
 
 use lineside_discovery::MEMBERS_MAX;
-use lineside_wire::time::since_epoch;
-use lineside_wire::{NodeId, wall_clock};
+use lineside_wire::{NodeId, time::since_epoch, wall_clock};
 use parking_lot::Mutex;
 
 pub use lineside_diagnosis::{CLOCK_APART_MAX, agreed, is_apart};

@@ -15,10 +15,10 @@ use lineside_distribution::{
 };
 use lineside_member_config::Config;
 use lineside_node::{ClusterModels, ModelUsage, Replica, RepositoryVersion, VersionFiles, VersionId};
-use lineside_wire::time::since_epoch;
 use lineside_wire::{
     COPIES_MAX, ContentHash, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId,
-    Severity, SharedModels, SharedPipeline, Standing, problem, versions::RolloutOutcome, wall_clock,
+    Severity, SharedModels, SharedPipeline, Standing, problem, time::since_epoch, versions::RolloutOutcome,
+    wall_clock,
 };
 use tokio::time::Instant;
 

@@ -230,6 +230,7 @@ impl Fetcher {
         timeout(PIECE_TIMEOUT, whole)
             .await
             .map_err(|_| format!("no complete chunk within {PIECE_TIMEOUT:?}"))?
+            .map_err(|error| error.to_string())
     }
 
     async fn query<P: Serialize, R: DeserializeOwned>(

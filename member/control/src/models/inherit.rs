@@ -231,7 +231,8 @@ async fn download(
         let Some(path) = files.get(piece.path).cloned() else { continue };
         let call = Outbound::new(method::MODELS_PIECE, PieceParams { manifest: hash, piece: number });
         let chunks = joined_payloads(mesh.call_streaming(from, call), PIECE_BYTES as usize);
-        let bytes: Bytes = timeout(CALL_TIMEOUT, chunks).await.map_err(|_| "timeout")??;
+        let bytes: Bytes =
+            timeout(CALL_TIMEOUT, chunks).await.map_err(|_| "timeout")?.map_err(|error| error.to_string())?;
         if !piece.matches(&bytes) {
             return Err(format!("{} changed while it was read", piece.path));
         }

@@ -12,7 +12,7 @@ use std::{
 
 use lineside_certs::{Credentials, Identity};
 use lineside_distribution::Manifest;
-use lineside_node::LoadCheck;
+use lineside_node::{LoadCheck, LoadError};
 use lineside_wire::{ContentHash, ModelName};
 
 /// The file name suffix of a signature.
@@ -61,18 +61,19 @@ pub async fn follow_trust(check: LoadCheck, credentials: Credentials) -> &'stati
     }
 }
 
-fn check(name: &ModelName, files: &BTreeMap<String, PathBuf>, identity: &Identity) -> Result<(), String> {
-    let contents = signed_contents(files).map_err(|error| format!("its files cannot be read: {error}"))?;
+fn check(name: &ModelName, files: &BTreeMap<String, PathBuf>, identity: &Identity) -> Result<(), LoadError> {
+    let contents = signed_contents(files)
+        .map_err(|error| LoadError::Rejected(format!("its files cannot be read: {error}")))?;
     let signatures = files.iter().filter(|(path, _)| path.ends_with(SUFFIX));
     let mut signatures =
         signatures.filter_map(|(_, file)| lineside_certs::disk::read(file, BYTES_MAX).ok()?);
     if signatures.any(|signature| identity.trust().has_signed_model(name, contents, &signature)) {
         return Ok(());
     }
-    Err(format!(
+    Err(LoadError::Rejected(format!(
         "the CA has not signed {name} with these files, and this node serves only signed models \
          (node.signed_only): `lineside models sign` does it on the CA host"
-    ))
+    )))
 }
 
 #[cfg(test)]
@@ -96,7 +97,7 @@ mod tests {
         fs::write(&model, "weights").expect("writable");
         let mut files = BTreeMap::from([("version/model.onnx".to_owned(), model.clone())]);
         let refused = check(&weld, &files, &identity).expect_err("nobody has signed it");
-        assert!(refused.contains("models sign"), "{refused}");
+        assert!(refused.to_string().contains("models sign"), "{refused}");
 
         let contents = signed_contents(&files).expect("readable");
         let signature = signature_path(&model);

@@ -5,10 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lineside_client::{AskError, Client, Standing};
 use lineside_member_config::{Stamp, next_counter};
-use lineside_wire::time;
 use lineside_wire::{
     FaultCode, MemberRow, NodeId, RevisionId, SettingsParams, SettingsResult, SettingsRevision, SettingsStep,
-    method, wall_clock,
+    method, time, wall_clock,
 };
 use tokio::time::sleep;
 

@@ -16,9 +16,8 @@ use lineside_certs::{
 };
 use lineside_disk as disk;
 use lineside_disk::StateFile;
-use lineside_member_config::Stamp;
 use lineside_member_config::{
-    ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings,
+    ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings, Stamp,
     merge::entries,
     revisions::{REVISIONS_MAX, RevisionLog, requires_keys},
     trim_superseded,
@@ -368,8 +367,9 @@ impl SettingsStore {
     fn apply(&mut self, push: &str, revision: Option<SettingsRevision>) -> io::Result<SettingsResult> {
         if let Some(revision) = &revision {
             let verified = self.credentials.identity().trust().verify_revision(revision);
-            let admitted =
-                verified.map_err(|error| error.to_string()).and_then(|_| self.record.log.admit(revision));
+            let admitted = verified
+                .map_err(|error| error.to_string())
+                .and_then(|_| self.record.log.admit(revision).map_err(|error| error.to_string()));
             if let Err(reason) = admitted {
                 return Ok(SettingsResult { mistakes: vec![reason], ..SettingsResult::default() });
             }

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use lineside_gateway::{JobsConfig, Services};
-use lineside_jobs::{NatsConfig, ReplicationSecret, ServerPorts};
+use lineside_jobs::{NatsConfig, ReplicationSecret, ServerError, ServerPorts};
 use lineside_member_config::Config;
 use lineside_mesh::Mesh;
 use lineside_wire::{ReplicationConnectParams, ReplicationPort, problem::JOB_SERVER_DOWN};
@@ -114,7 +114,7 @@ struct DriverState {
 struct Server {
     wanted: WantedServer,
     /// Dropping this receiver stops the server.
-    state: watch::Receiver<Result<ServerPorts, String>>,
+    state: watch::Receiver<Result<ServerPorts, ServerError>>,
 }
 
 /// The parameters of the local server. Any change restarts it.
@@ -177,7 +177,7 @@ impl DriverState {
             routes.push(Forwarder::open(&self.connector, wanted).await?);
         }
         // An empty error means that the server is starting, which is not reported.
-        let (sender, state) = watch::channel(Err(String::new()));
+        let (sender, state) = watch::channel(Err(ServerError::Starting));
         let server = NewServer {
             directory: self.store.server_directory(wanted.number, wanted.others.is_empty(), &wanted.secret),
             number: wanted.number.into(),
@@ -203,7 +203,7 @@ impl DriverState {
         let state = server.state.borrow_and_update().clone();
         let ports = state.as_ref().ok().copied();
         here.set(Some(ServerInfo { number: server.wanted.number, ports, others: plan.others() }));
-        let problem = state.err().filter(|reason| !reason.is_empty());
+        let problem = state.err().filter(|reason| *reason != ServerError::Starting);
         let problem = problem.map(|reason| format!("{JOB_SERVER_DOWN}: {reason}"));
         here.set_problem(Subject::Server, problem);
     }

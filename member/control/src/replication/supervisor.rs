@@ -4,7 +4,7 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
-use lineside_jobs::{ServerConfig, ServerPorts, find_server_program, run_server};
+use lineside_jobs::{ServerConfig, ServerError, ServerPorts, find_server_program, run_server};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     net::TcpStream,
@@ -34,7 +34,7 @@ pub(super) struct NewServer {
 }
 
 /// Publishes a server's ports, or the reason why it is not running.
-type ServerState = watch::Sender<Result<ServerPorts, String>>;
+type ServerState = watch::Sender<Result<ServerPorts, ServerError>>;
 
 /// Runs a server until all receivers of `state` are dropped.
 pub(super) async fn supervise(server: NewServer, state: ServerState) {
@@ -48,7 +48,9 @@ pub(super) async fn supervise(server: NewServer, state: ServerState) {
         }
         let directory = config.directory.display();
         tracing::warn!(%directory, "the job replication server can no longer store data: it is restarted");
-        drop(state.send_replace(Err(format!("it could not write; see server.log in {directory}"))));
+        drop(state.send_replace(Err(ServerError::Down(format!(
+            "it could not write; see server.log in {directory}"
+        )))));
         // Within the reserve, the disk would fill up again immediately.
         while let Some(space) =
             space(config.directory.clone()).await.ok().filter(|space| space.available() == 0)
@@ -57,7 +59,7 @@ pub(super) async fn supervise(server: NewServer, state: ServerState) {
             let reason = format!(
                 "the disk of {directory} is full: free {required} MiB there, and it starts automatically"
             );
-            drop(state.send_replace(Err(reason)));
+            drop(state.send_replace(Err(ServerError::Down(reason))));
             tokio::select! {
                 () = sleep(CHECK_INTERVAL) => {}
                 () = state.closed() => return,
@@ -77,9 +79,9 @@ async fn find(state: &ServerState) -> Option<PathBuf> {
         };
         tracing::warn!(reason, "nats-server, which job replication needs, is not available");
         let minutes = backoff.as_secs() / 60;
-        drop(state.send_replace(Err(format!(
+        drop(state.send_replace(Err(ServerError::Down(format!(
             "{reason} (next try within {minutes} min, or when this member is restarted)"
-        ))));
+        )))));
         tokio::select! {
             () = sleep(backoff) => {}
             () = state.closed() => return None,

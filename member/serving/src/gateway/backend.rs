@@ -31,8 +31,8 @@ use lineside_member_control::{
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, JobsAnswer,
-    JobsRequest, MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Role,
-    Standing, StatisticsParams, StatisticsResult, decode_part, image_check::Measures, method,
+    JobsRequest, MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId,
+    NotReady, Role, Standing, StatisticsParams, StatisticsResult, decode_part, image_check::Measures, method,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
@@ -82,8 +82,9 @@ pub(crate) struct ClusterBackend {
 }
 
 impl InferenceBackend for ClusterBackend {
-    fn measure_image(&self, file: &[u8]) -> Result<Measures, String> {
+    fn measure_image(&self, file: &[u8]) -> Result<Measures, Fault> {
         lineside_node::measure_image(file)
+            .map_err(|error| Fault::new(FaultCode::InvalidParams, error.to_string()))
     }
 
     fn infer<'a>(
@@ -186,8 +187,11 @@ impl Membership for ClusterBackend {
         self.cluster_state.roster().status()
     }
 
-    fn ready(&self) -> Result<(), String> {
-        self.checks().iter().find_map(Check::hindrance).map_or(Ok(()), |why| Err(why.to_owned()))
+    fn ready(&self) -> Result<(), NotReady> {
+        self.checks()
+            .iter()
+            .find_map(Check::hindrance)
+            .map_or(Ok(()), |why| Err(NotReady::Member(why.to_owned())))
     }
 
     fn is_complete(&self) -> bool {

@@ -12,10 +12,9 @@ use lineside_member_control::{
     cluster::fan_out::{self, AskError},
     models::{await_withdrawal, check_rollback, push_targets},
 };
-use lineside_wire::time::unix_seconds;
 use lineside_wire::{
     DesiredParams, DesiredResult, Empty, Fault, FaultCode, KeyLimit, ModelName, RollbackParams,
-    RollbackResult, Standing, StatisticsParams, StatisticsResult, method,
+    RollbackResult, Standing, StatisticsParams, StatisticsResult, method, time::unix_seconds,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;

@@ -13,8 +13,7 @@ use lineside_gateway::{Invitation, Order};
 use lineside_member_control::{
     authority::ca_worker::CaHandle, cluster::local_member::LocalMember, cordon::OperatorRpc,
 };
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{Empty, Fault, FaultCode, MemberRow, Role};
+use lineside_wire::{Empty, Fault, FaultCode, MemberRow, Role, time::unix_seconds};
 use tokio::time::{Instant, timeout_at};
 
 use crate::rpc::service::MemberService;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lineside_balancer::Roster;
 use lineside_gateway::Check;
 use lineside_member_control::cluster::local_member::LocalMember;
-use lineside_wire::{ModelInfo, ModelState, Role, Standing, problem};
+use lineside_wire::{ModelInfo, ModelState, NotReady, Role, Standing, problem};
 
 /// Returns the readiness checks of this process's gateway, other than whether it is draining.
 ///
@@ -21,47 +21,53 @@ pub(crate) fn checks(roster: &Roster, local: &LocalMember, certificate_left: Dur
     ];
     // Most members have no CA, and requests do not need one, so it is listed only while it cannot be read.
     if let Some(problem) = local.state().problems.get(problem::AUTHORITY) {
-        checks.push(Check::told("authority", Err(problem.clone())));
+        checks.push(Check::told("authority", Err(NotReady::Member(problem.clone()))));
     }
     checks
 }
 
 /// Checks that the certificate has not expired. Otherwise no node accepts this gateway's calls.
-fn certificate(left: Duration) -> Result<(), String> {
+fn certificate(left: Duration) -> Result<(), NotReady> {
     if left.is_zero() {
-        Err("this member's certificate has expired: the others reject it".to_owned())
+        Err(NotReady::Member("this member's certificate has expired: the others reject it".to_owned()))
     } else {
         Ok(())
     }
 }
 
-fn gossip(local: &LocalMember) -> Result<(), String> {
+fn gossip(local: &LocalMember) -> Result<(), NotReady> {
     if local.gossips() {
         Ok(())
     } else {
-        Err("the gossip thread is stuck: this member no longer follows its cluster".to_owned())
+        Err(NotReady::Member(
+            "the gossip thread is stuck: this member no longer follows its cluster".to_owned(),
+        ))
     }
 }
 
 /// Checks that this member is active in the cluster, according to its own member list.
-fn discovery(roster: &Roster, local: &LocalMember) -> Result<(), String> {
+fn discovery(roster: &Roster, local: &LocalMember) -> Result<(), NotReady> {
     let node = local.state().node;
-    let row =
-        roster.rows().iter().find(|row| row.node == node).ok_or("this member does not list itself yet")?;
+    let row = roster
+        .rows()
+        .iter()
+        .find(|row| row.node == node)
+        .ok_or_else(|| NotReady::Cluster("this member does not list itself yet".to_owned()))?;
     match row.state.parse() {
-        Ok(Standing::Alive | Standing::Suspect) if row.double.is_some() => {
-            Err("another machine runs with this member's identity: a copied disk".to_owned())
-        }
+        Ok(Standing::Alive | Standing::Suspect) if row.double.is_some() => Err(NotReady::Cluster(
+            "another machine runs with this member's identity: a copied disk".to_owned(),
+        )),
         Ok(Standing::Alive | Standing::Suspect) => Ok(()),
-        Ok(Standing::Down | Standing::Left | Standing::Revoked) | Err(_) => {
-            Err(format!("this member is not active in the cluster: it {}", Standing::phrase_of(&row.state)))
-        }
+        Ok(Standing::Down | Standing::Left | Standing::Revoked) | Err(_) => Err(NotReady::Cluster(format!(
+            "this member is not active in the cluster: it {}",
+            Standing::phrase_of(&row.state)
+        ))),
     }
 }
 
 /// Checks that some node accepts work, and that such a node has loaded its initial models. If the first check fails,
 /// the second passes.
-fn nodes_and_models(roster: &Roster, local: &LocalMember) -> (Result<(), String>, Result<(), String>) {
+fn nodes_and_models(roster: &Roster, local: &LocalMember) -> (Result<(), NotReady>, Result<(), NotReady>) {
     let revision = |node| {
         let row = roster.rows().iter().find(|row| row.node == node)?;
         Some(row.member.as_ref()?.revision)
@@ -79,7 +85,7 @@ fn nodes_and_models(roster: &Roster, local: &LocalMember) -> (Result<(), String>
 
 /// Fails if every model has failed to load, because a load balancer should then prefer another gateway. Models that
 /// were unloaded on request or load on demand do not count as failed, and an empty repository passes.
-fn any_model_usable(roster: &Roster) -> Result<(), String> {
+fn any_model_usable(roster: &Roster) -> Result<(), NotReady> {
     let has_failed = |model: &&ModelInfo| {
         let by_order = model.withheld().is_some();
         let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
@@ -89,7 +95,10 @@ fn any_model_usable(roster: &Roster) -> Result<(), String> {
     match (failures.next(), roster.models().len()) {
         (Some(first), all) if failures.count() + 1 == all => {
             let reason = first.reason.as_deref().unwrap_or("no reason given");
-            Err(format!("no model is ready (0 of {all}): {} version {}: {reason}", first.name, first.version))
+            Err(NotReady::Cluster(format!(
+                "no model is ready (0 of {all}): {} version {}: {reason}",
+                first.name, first.version
+            )))
         }
         _ => Ok(()),
     }

@@ -145,9 +145,13 @@ pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<
     crate::stations::cameras::clean(&data_dir);
     let shard_data_dir = data_dir.clone();
     let cluster = move |shard: usize| {
-        let mesh = outbound_mesh(&parts).map_err(|error| format!("shard {shard}: {error}"))?;
+        let mesh = outbound_mesh(&parts)
+            .map_err(|error| std::io::Error::other(format!("shard {shard}: {error}")))?;
         let ShardParts { service, metrics, policy, log, .. } = &parts;
-        let cluster_state = service.cluster_state.get().ok_or("discovery has not started yet")?;
+        let cluster_state = service
+            .cluster_state
+            .get()
+            .ok_or_else(|| std::io::Error::other("discovery has not started yet"))?;
         let pool = Pool::new(mesh, Arc::clone(&shared_balancer), Arc::clone(&shared_budget))
             .with_own_node(own_node(service));
         let cluster_state = Arc::clone(cluster_state);

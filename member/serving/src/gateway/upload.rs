@@ -165,7 +165,7 @@ impl Upload {
         if self.manifest_path.is_none() && (!bytes.is_empty() || self.attached.is_empty()) {
             let head = &bytes[..bytes.len().min(HEAD_BYTES)];
             let manifest_path =
-                received_path(head).map_err(|why| Fault::new(FaultCode::InvalidRequest, why))?;
+                received_path(head).map_err(|why| Fault::new(FaultCode::InvalidRequest, why.to_string()))?;
             self.manifest_path = Some(manifest_path);
         }
         let file = Arc::clone(&self.file);
@@ -189,7 +189,9 @@ impl Upload {
             Ok(received_steps(&manifest_path, &file).map(|steps| [steps, attached].concat()))
         };
         let steps = self.files.run(read).await;
-        steps.map_err(|error| write_fault(&error))?.map_err(|why| Fault::new(FaultCode::InvalidRequest, why))
+        steps
+            .map_err(|error| write_fault(&error))?
+            .map_err(|why| Fault::new(FaultCode::InvalidRequest, why.to_string()))
     }
 }
 

@@ -10,8 +10,7 @@ use lineside_disk::{FileWorker, StateFile};
 use lineside_member_config::Config;
 use lineside_member_control::data_dir::state_directory;
 use lineside_records::quality::{Baseline, Quality, Warning};
-use lineside_wire::time::unix_seconds;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_seconds, wall_clock};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

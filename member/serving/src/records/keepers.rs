@@ -19,8 +19,9 @@ use lineside_member_control::{
     data_dir::state_directory,
 };
 use lineside_mesh::{Destination, Incoming, Mesh, Outbound, Served};
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part, wall_clock};
+use lineside_wire::{
+    Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part, time::unix_seconds, wall_clock,
+};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use serde_json::{Value, json};

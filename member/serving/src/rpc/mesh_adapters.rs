@@ -1,6 +1,6 @@
 //! Connects the mesh and discovery: passes greetings and packets to discovery, and dials and packets to the mesh.
 
-use std::{net::SocketAddr, pin::Pin, sync::Arc};
+use std::{io, net::SocketAddr, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use lineside_certs::{PeerIdentity, Refusal};
@@ -82,7 +82,7 @@ pub struct MeshCarrier {
     pub refusals: Refusals,
 }
 
-type ResultFuture<T, E = String> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
+type ResultFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
 
 impl MeshCarrier {
     fn spawn_on_network<T: Send + 'static, E: Send + 'static>(
@@ -133,17 +133,17 @@ impl Carrier for MeshCarrier {
         self.spawn_on_network(greeting, GreetError::Failed)
     }
 
-    fn fetch(&self, node: NodeId, address: SocketAddr) -> ResultFuture<MemberState> {
+    fn fetch(&self, node: NodeId, address: SocketAddr) -> ResultFuture<MemberState, io::Error> {
         let mesh = self.mesh.clone();
         let state = async move {
             let call = Outbound::new(method::MEMBER_STATE, Empty {});
             let response = timeout(STATE_TIMEOUT, mesh.call(Destination { node, address }, call)).await;
             let reply = response
-                .map_err(|_| format!("no response within {STATE_TIMEOUT:?}"))?
-                .map_err(|error| error.to_string())?;
-            decode_part(&reply.result).map_err(|fault| fault.message)
+                .map_err(|_| io::Error::other(format!("no response within {STATE_TIMEOUT:?}")))?
+                .map_err(io::Error::other)?;
+            decode_part(&reply.result).map_err(|fault| io::Error::other(fault.message))
         };
-        self.spawn_on_network(state, std::convert::identity)
+        self.spawn_on_network(state, io::Error::other)
     }
 }
 

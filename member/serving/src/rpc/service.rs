@@ -38,9 +38,9 @@ use lineside_member_control::{
 };
 use lineside_mesh::{Incoming, Mesh, Served, Service};
 use lineside_node::NodeService;
-use lineside_wire::CallMark;
 use lineside_wire::{
-    Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult, decode_part,
+    CallMark, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult,
+    decode_part,
     display::excerpt,
     gateway_method, method,
     timing::{self, LINK_PROBE_BYTES, PingParams},
@@ -384,7 +384,14 @@ impl MemberService {
             method::CLUSTER_STATUS => respond(call, &cluster_state.roster().status()),
             method::HEALTH if self.node.is_none() => {
                 let ready = cluster_state.roster().ready();
-                respond(call, &Health { live: true, ready: ready.is_ok(), reason: ready.err() })
+                respond(
+                    call,
+                    &Health {
+                        live: true,
+                        ready: ready.is_ok(),
+                        reason: ready.err().map(|error| error.to_string()),
+                    },
+                )
             }
             method::HEALTH if self.local.is_cordoned() => {
                 let reason = Some("this node is cordoned: it takes no new work".to_owned());

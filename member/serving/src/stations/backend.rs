@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use lineside_gateway::stations::{
     ActiveMember, ImageHead, ImageParams, StationBackend, StationList, SwitchParams, TriggerParams,
 };
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Fault, FaultCode, NotReady};
 use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
@@ -54,7 +54,7 @@ impl StationBackend for Directory {
                     let found = self.destination(active.unwrap_or(members[0].as_str()));
                     found
                         .or_else(|_| self.destination(&members[1]))
-                        .map_err(|why| not_running(&params.station, &why))?
+                        .map_err(|why| not_running(&params.station, &why.to_string()))?
                 }
             };
             if to.node == self.local.state().node {
@@ -80,7 +80,7 @@ impl StationBackend for Directory {
         })
     }
 
-    fn virtual_ip_check(&self) -> Option<Result<(), String>> {
+    fn virtual_ip_check(&self) -> Option<Result<(), NotReady>> {
         self.check_virtual_ip()
     }
 

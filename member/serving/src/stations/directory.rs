@@ -25,7 +25,7 @@ use super::{
     cameras::Cameras,
     image_watch::ImageWatch,
     metrics::Tally,
-    placement::place,
+    placement::{Unplaced, place},
     standby::{pairs::Pair, sources::Sources, store::Store},
 };
 
@@ -140,7 +140,7 @@ impl Directory {
     }
 
     /// Returns the destination of the member with this name or id, or why that member runs no station.
-    pub(super) fn destination(&self, member: &str) -> Result<Destination, String> {
+    pub(super) fn destination(&self, member: &str) -> Result<Destination, Unplaced> {
         let roster = self.cluster_state.roster();
         place(member, roster.rows()).map(Destination::from)
     }

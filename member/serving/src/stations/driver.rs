@@ -281,7 +281,7 @@ impl Driver {
                     status.problems.into_iter().chain(overlaps.map(|(_, problem)| problem.clone())).collect()
                 }
                 (None, _) if directory.is_revoked() => vec![problems::REVOKED.to_owned()],
-                (None, Err(problem)) => vec![problem],
+                (None, Err(problem)) => vec![problem.to_string()],
                 (None, Ok(_)) if missing.contains(&station.name) => {
                     vec![problems::not_configured(station)]
                 }

@@ -28,8 +28,11 @@ impl Inspector for GatewayInspector {
             if let Some(region) = recipe.region {
                 // Always use the worker pool, because a small file can hold a large image.
                 let crop = worker_pool::run(usize::MAX, move || {
-                    let image = DecodedImage::decode(image)?;
-                    Ok((image.region_file(region)?, image.region_warning()))
+                    let image = DecodedImage::decode(image).map_err(|error| error.to_string())?;
+                    Ok((
+                        image.region_file(region).map_err(|error| error.to_string())?,
+                        image.region_warning(),
+                    ))
                 });
                 (image, warning) = crop.await.map_err(InspectError::Failed)?;
             }

@@ -113,7 +113,7 @@ impl Directory {
             }
             let problem = match place_any(station, roster.rows()) {
                 _ if self.is_revoked() => problems::REVOKED.to_owned(),
-                Err(problem) => problem,
+                Err(problem) => problem.to_string(),
                 Ok(_) if !self.cluster_state.is_complete() => "this gateway is starting".to_owned(),
                 Ok(row) if list.unreachable.contains(&row.name) => {
                     format!("its member {} does not respond", row.name)

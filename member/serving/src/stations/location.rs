@@ -36,7 +36,7 @@ impl Directory {
             if !in_scope(station.first_model()) || !station.models().into_iter().all(in_scope) {
                 return Err(unknown_station(name));
             }
-            let row = place_any(station, roster.rows()).map_err(|why| not_running(name, &why))?;
+            let row = place_any(station, roster.rows()).map_err(|why| not_running(name, &why.to_string()))?;
             return Ok(match &station.standby {
                 Some(standby) => Location::Pair([station.member.clone(), standby.clone()], station.deadline),
                 None => Location::One(Destination::from(row)),

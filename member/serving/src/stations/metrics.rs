@@ -12,8 +12,7 @@ use std::{
 use arc_swap::ArcSwap;
 use lineside_records::quality::StationQuality;
 use lineside_station::{ErrorCode, Inspection, Observer, StationConfig, Status};
-use lineside_wire::time::unix_ms;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_ms, wall_clock};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},

@@ -3,11 +3,27 @@
 use lineside_station::StationConfig;
 use lineside_wire::{MemberRow, Standing};
 
+/// Why no member runs a station, and how to fix that. The first four have the station's `member`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unplaced {
+    #[error("no member is called {0}: start it, or correct `member`")]
+    Unknown(String),
+    #[error("several members are called {0}: rename one, or set `member` to an id")]
+    Ambiguous(String),
+    #[error("its member {0} has no gateway: start it with `lineside up` or `lineside gateway`")]
+    NoGateway(String),
+    #[error("its member {0} is away: start it")]
+    Away(String),
+    /// That of its member, and that of its standby.
+    #[error("{}; {}", .0[0], .0[1])]
+    Neither(Box<[Self; 2]>),
+}
+
 /// Returns the one gateway that is present and has `member` as its name or id.
 ///
 /// # Errors
 /// Why no member runs the station, and how to fix that.
-pub fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
+pub fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a MemberRow, Unplaced> {
     let named: Vec<_> =
         rows.iter().filter(|row| row.name == member || row.node.to_string() == member).collect();
     let present = || named.iter().copied().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
@@ -16,12 +32,10 @@ pub fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a MemberRow, S
     Err(match gateways[..] {
         [only] => return Ok(only),
         // Two members that write to one PLC are worse than none.
-        [_, _, ..] => format!("several members are called {member}: rename one, or set `member` to an id"),
-        [] if present().next().is_some() => {
-            format!("its member {member} has no gateway: start it with `lineside up` or `lineside gateway`")
-        }
-        [] if named.is_empty() => format!("no member is called {member}: start it, or correct `member`"),
-        [] => format!("its member {member} is away: start it"),
+        [_, _, ..] => Unplaced::Ambiguous(member.to_owned()),
+        [] if present().next().is_some() => Unplaced::NoGateway(member.to_owned()),
+        [] if named.is_empty() => Unplaced::Unknown(member.to_owned()),
+        [] => Unplaced::Away(member.to_owned()),
     })
 }
 
@@ -29,9 +43,9 @@ pub fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a MemberRow, S
 ///
 /// # Errors
 /// Why neither member runs the station.
-pub fn place_any<'a>(station: &StationConfig, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
+pub fn place_any<'a>(station: &StationConfig, rows: &'a [MemberRow]) -> Result<&'a MemberRow, Unplaced> {
     place(&station.member, rows).or_else(|first| match &station.standby {
-        Some(standby) => place(standby, rows).map_err(|second| format!("{first}; {second}")),
+        Some(standby) => place(standby, rows).map_err(|second| Unplaced::Neither(Box::new([first, second]))),
         None => Err(first),
     })
 }
@@ -63,7 +77,7 @@ mod tests {
         for (member, words) in
             [("twin", "several"), ("plain", "no gateway"), ("off", "away"), ("pres", "no member")]
         {
-            assert!(place(member, &rows).unwrap_err().contains(words), "{member}");
+            assert!(place(member, &rows).unwrap_err().to_string().contains(words), "{member}");
         }
     }
 }

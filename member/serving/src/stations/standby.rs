@@ -26,3 +26,17 @@ pub(super) mod store;
 pub mod switch;
 mod takeover;
 pub mod virtual_ip;
+
+/// Why a station's two members cannot take a change or a switch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PairError {
+    /// A member is absent, or not ready.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A model that the station needs is not there.
+    #[error("{0}")]
+    Model(String),
+    /// The members have not confirmed it.
+    #[error("{0}")]
+    Unconfirmed(String),
+}

@@ -103,7 +103,7 @@ impl Directory {
         let (station, until) = (&params.station, Instant::now() + deadline.max(SEARCH_TIMEOUT_MIN));
         while Instant::now() < until {
             let Ok(member) = timeout_at(until, self.find_active(station, members)).await else { break };
-            let to = self.destination(member).map_err(|why| not_running(station, &why))?;
+            let to = self.destination(member).map_err(|why| not_running(station, &why.to_string()))?;
             match self.trigger_one(to, params.clone(), Some(deadline)).await {
                 Err(fault) if fault.code == FaultCode::Draining => sleep(RETRY_INTERVAL).await,
                 outcome => return outcome,

@@ -126,7 +126,7 @@ fn the_status_counts_what_is_alive() {
 
 #[test]
 fn a_cluster_is_ready_when_a_node_takes_work() {
-    assert!(roster(vec![gateway("gate")]).ready().unwrap_err().contains("no node"));
+    assert!(roster(vec![gateway("gate")]).ready().unwrap_err().to_string().contains("no node"));
     let mut leaving = row("press", Standing::Alive, Vec::new());
     leaving.member.as_mut().unwrap().draining = true;
     let dead = row("weld", Standing::Down, Vec::new());
@@ -142,7 +142,7 @@ fn a_cluster_whose_nodes_all_load_their_first_models_is_not_ready() {
     let failed = ModelState::Unavailable;
     let ready = ModelState::Ready;
     let reason = roster(vec![press(failed, loading)]).ready().unwrap_err();
-    assert_eq!(reason, "models are still loading: 1 of 2 done on press");
+    assert_eq!(reason, NotReady::Cluster("models are still loading: 1 of 2 done on press".to_owned()));
     for (first, second) in [(ready, loading), (failed, failed)] {
         assert_eq!(roster(vec![press(first, second)]).ready(), Ok(()));
     }
@@ -155,7 +155,10 @@ fn a_cluster_whose_nodes_all_load_their_first_models_is_not_ready() {
     assert_eq!(roster(vec![press, glue()]).ready_while(starts), Ok(()), "glue serves");
 
     let bare = row("press", Standing::Alive, Vec::new());
-    assert_eq!(roster(vec![bare]).ready_while(starts).unwrap_err(), "press is still scanning for models");
+    assert_eq!(
+        roster(vec![bare]).ready_while(starts).unwrap_err().to_string(),
+        "press is still scanning for models"
+    );
 
     let mut asked = model("add", loading);
     asked.engine = Some(Box::new(EngineInfo { on_demand: true, ..EngineInfo::default() }));

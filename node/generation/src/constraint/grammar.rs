@@ -4,9 +4,13 @@ mod parameters;
 #[cfg(test)]
 mod tests;
 
+use lineside_wire::Fault;
 use serde_json::{Value, json, value::RawValue};
 
-use crate::tools::{OfferedTool, ToolSyntax, schema::Budget, xml};
+use crate::{
+    request::invalid,
+    tools::{OfferedTool, ToolSyntax, schema::Budget, xml},
+};
 
 /// The longest schema, in bytes, whose parts llguidance may merge, which it does by copying them or comparing them
 /// pairwise. Without merging, a schema of this length takes at most 7 MiB and a quarter of a second, and both grow
@@ -71,7 +75,7 @@ pub(crate) struct Grammar {
 ///
 /// # Errors
 /// A schema is invalid. The message is for the caller.
-pub(crate) fn grammar(format: &ResponseFormat, calls: Option<Calls<'_>>) -> Result<Option<Grammar>, String> {
+pub(crate) fn grammar(format: &ResponseFormat, calls: Option<Calls<'_>>) -> Result<Option<Grammar>, Fault> {
     let answer = match format {
         ResponseFormat::Text => None,
         ResponseFormat::Json => Some(schema(json!({"type": "object"}))?),
@@ -96,7 +100,7 @@ pub(crate) fn grammar(format: &ResponseFormat, calls: Option<Calls<'_>>) -> Resu
 
 impl Calls<'_> {
     /// Returns the rules for calls, with the whitespace that chat templates use, since models were trained on it.
-    fn rules(self) -> Result<Grammar, String> {
+    fn rules(self) -> Result<Grammar, Fault> {
         let (begin, end) = (self.marker(self.syntax.begin()), self.marker(ToolSyntax::END));
         let repeated = |call: &str, between: &str| {
             if self.is_one { call.to_owned() } else { format!("{call} ({between} {call})*") }
@@ -129,7 +133,7 @@ impl Calls<'_> {
         let budget = Budget::new();
         for (rule, tool) in names.iter().zip(self.tools) {
             self.add_tool(rule, tool, &budget, &mut grammar)
-                .map_err(|error| format!("the tool {}: {error}", tool.name))?;
+                .map_err(|error| invalid(format!("the tool {}: {}", tool.name, error.message)))?;
         }
         Ok(grammar)
     }
@@ -170,7 +174,7 @@ impl Calls<'_> {
         tool: &OfferedTool,
         budget: &Budget,
         grammar: &mut Grammar,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         let parameters = match &tool.parameters {
             Some(_) if self.is_optional && !tool.is_strict => json!({"type": "object"}),
             Some(parameters) => read(parameters)?,
@@ -221,31 +225,31 @@ impl Calls<'_> {
 
 impl Grammar {
     /// Records a schema's cost, and returns its expression.
-    fn add_schema(&mut self, json: Value) -> Result<String, String> {
+    fn add_schema(&mut self, json: Value) -> Result<String, Fault> {
         let Self { text, may_grow } = schema(json)?;
         self.may_grow |= may_grow;
         Ok(text)
     }
 }
 
-fn read(schema: &RawValue) -> Result<Value, String> {
-    serde_json::from_str(schema.get()).map_err(|error| error.to_string())
+fn read(schema: &RawValue) -> Result<Value, Fault> {
+    serde_json::from_str(schema.get()).map_err(|error| invalid(error.to_string()))
 }
 
 /// Converts a schema to a grammar expression. Whitespace is bounded, since a model that prefers it would generate
 /// nothing else. `oneOf` is treated as `anyOf`, since the matching alternative is unknown until the value ends.
-fn schema(mut schema: Value) -> Result<Grammar, String> {
+fn schema(mut schema: Value) -> Result<Grammar, Fault> {
     let is_merged = is_merged(&schema);
     let bytes = schema.to_string().len();
     let is_long = MERGED_BYTES_MAX < bytes;
     if is_merged && is_long {
-        return Err(format!(
+        return Err(invalid(format!(
             "the schema has {bytes} bytes: with allOf, oneOf, patternProperties, or other rules beside anyOf, $ref \
              or enum, at most {MERGED_BYTES_MAX} are allowed"
-        ));
+        )));
     }
     let Some(fields) = schema.as_object_mut() else {
-        return Err("a schema must be a JSON object".to_owned());
+        return Err(invalid("a schema must be a JSON object"));
     };
     let options = json!({"whitespace_pattern": r"[ \n\r\t]{1,40}", "coerce_one_of": true});
     fields.insert("x-guidance".to_owned(), options);

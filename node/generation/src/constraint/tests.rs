@@ -174,7 +174,7 @@ fn a_long_schema_is_rejected_if_its_parts_are_merged() {
         json!({"$ref": "#/properties/part-0", "maxLength": 5}),
         json!({"items": {"anyOf": [{"type": "null"}, {"type": "string"}], "maxLength": 5}}),
     ] {
-        assert!(read(part.clone()).unwrap_err().contains("at most 32768"), "{part}");
+        assert!(read(part.clone()).unwrap_err().message.contains("at most 32768"), "{part}");
     }
 }
 

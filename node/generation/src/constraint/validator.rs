@@ -107,7 +107,8 @@ pub fn child(request: &[u8], mut output: impl Write) -> io::Result<()> {
     let (vocabulary, grammar) = request.split_once('\n').ok_or(io::ErrorKind::InvalidData)?;
     let vocabulary = vocabulary.parse().map_err(io::Error::other)?;
     let report: Report = thread::scope(|scope| {
-        let body = || guarded(|| measure(grammar.to_owned(), vocabulary)).unwrap_or_else(Err);
+        let body =
+            || guarded(|| measure(grammar.to_owned(), vocabulary)).unwrap_or_else(|why| Err(why.to_string()));
         let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, body)?;
         thread.join().map_err(|_| io::Error::other("its thread ended"))
     })?;

@@ -1,9 +1,10 @@
 //! A message of a conversation, as clients write it.
 
+use lineside_wire::Fault;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::request::ChatMessage;
+use crate::request::{ChatMessage, invalid};
 
 #[derive(Deserialize)]
 pub(super) struct Message {
@@ -40,9 +41,9 @@ struct Part {
 }
 
 impl Message {
-    pub(super) fn read(self) -> Result<ChatMessage, String> {
+    pub(super) fn read(self) -> Result<ChatMessage, Fault> {
         if self.images.is_some_and(|images| !images.is_empty()) {
-            return Err("a message has images, and this model accepts only text".to_owned());
+            return Err(invalid("a message has images, and this model accepts only text"));
         }
         let (mut content, mut reasoning) = (String::new(), String::new());
         match self.content {
@@ -52,8 +53,9 @@ impl Message {
             Some(Content::Parts(parts)) => {
                 for Part { kind, text, refusal, thinking } in parts {
                     let text = text.or(refusal).or(thinking);
-                    let text =
-                        text.ok_or("a part of a message is not text, and this model accepts only text")?;
+                    let text = text.ok_or_else(|| {
+                        invalid("a part of a message is not text, and this model accepts only text")
+                    })?;
                     let is_reasoning = matches!(kind.as_deref(), Some("thinking" | "reasoning"));
                     let joined = if is_reasoning { &mut reasoning } else { &mut content };
                     if !joined.is_empty() {

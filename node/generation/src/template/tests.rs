@@ -68,8 +68,8 @@ fn prompts_are_those_of_jinja2_byte_for_byte() {
     };
     let mut differences = Vec::new();
     for (name, case) in &corpus.cases {
-        let template =
-            ChatTemplate::new(&case.template, special_tokens.clone()).map_err(TemplateError::Failed);
+        let template = ChatTemplate::new(&case.template, special_tokens.clone())
+            .map_err(|error| TemplateError::Failed(error.to_string()));
         for (conversation, expected) in &case.prompts {
             let given = &corpus.conversations[conversation];
             let prompt = template.as_ref().map_err(Clone::clone).and_then(|template| given.render(template));
@@ -225,5 +225,5 @@ fn a_cancelled_request_stops_its_template_at_the_next_write() {
 #[test]
 fn an_invalid_template_is_rejected_with_its_line_number() {
     let error = ChatTemplate::new("a\n{% for %}", SpecialTokens::default()).unwrap_err();
-    assert!(error.contains("line 2"), "{error}");
+    assert!(error.to_string().contains("line 2"), "{error}");
 }

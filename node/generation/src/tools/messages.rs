@@ -1,10 +1,11 @@
 //! Calls and results of earlier messages, as chat templates expect them.
 
 use lineside_node_repository::digest::Sha256;
+use lineside_wire::Fault;
 use serde_json::{Value, json, value::RawValue};
 
 use super::ToolSyntax;
-use crate::request::ChatMessage;
+use crate::request::{ChatMessage, invalid};
 
 /// Length of the ids that Mistral's templates accept.
 const ID_CHARS: usize = 9;
@@ -14,8 +15,8 @@ const ID_CHARS: usize = 9;
 ///
 /// # Errors
 /// The calls are not valid JSON.
-pub(crate) fn for_template(calls: &RawValue, syntax: Option<ToolSyntax>) -> Result<Option<Value>, String> {
-    let mut calls: Value = serde_json::from_str(calls.get()).map_err(|error| error.to_string())?;
+pub(crate) fn for_template(calls: &RawValue, syntax: Option<ToolSyntax>) -> Result<Option<Value>, Fault> {
+    let mut calls: Value = serde_json::from_str(calls.get()).map_err(|error| invalid(error.to_string()))?;
     for (at, call) in calls.as_array_mut().into_iter().flatten().enumerate() {
         let id = id_for_template(&id_of(call, at), syntax);
         let Value::Object(call) = call else { continue };

@@ -2,8 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 
+use lineside_wire::Fault;
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
+
+use crate::request::invalid;
 
 /// Whether a model calls tools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +69,7 @@ impl ToolChoice {
     ///
     /// # Errors
     /// The value is invalid. The message is for the caller.
-    pub fn read(json: &RawValue) -> Result<Self, String> {
+    pub fn read(json: &RawValue) -> Result<Self, Fault> {
         #[derive(Deserialize)]
         struct Named {
             function: Function,
@@ -81,9 +84,10 @@ impl ToolChoice {
             r#""required""# => Ok(Self::Required),
             other => match serde_json::from_str(other) {
                 Ok(Named { function }) => Ok(Self::Named(function.name)),
-                Err(_) => Err("tool_choice must be auto, none, required, or a tool: \
-                     {\"type\": \"function\", \"function\": {\"name\": \"...\"}}"
-                    .to_owned()),
+                Err(_) => Err(invalid(
+                    "tool_choice must be auto, none, required, or a tool: \
+                     {\"type\": \"function\", \"function\": {\"name\": \"...\"}}",
+                )),
             },
         }
     }

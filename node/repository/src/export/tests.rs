@@ -4,7 +4,7 @@ use lineside_wire::ModelVersion;
 
 use super::*;
 use crate::{
-    LocalVersion, Stamps,
+    LoadError, LocalVersion, Stamps,
     layout::VersionId,
     listing::{contents::Scan, files::Files},
     read,
@@ -68,7 +68,7 @@ impl TestRepository {
         scan
     }
 
-    fn files(&self) -> Result<Files, String> {
+    fn files(&self) -> Result<Files, LoadError> {
         self.scan().files(&id())
     }
 
@@ -80,7 +80,7 @@ impl TestRepository {
         self.scan().version_files(&id()).unwrap().files.into_keys().collect()
     }
 
-    fn pushed(&self, path: &str) -> Result<LocalVersion, String> {
+    fn pushed(&self, path: &str) -> Result<LocalVersion, LoadError> {
         LocalVersion::find(&self.0.path().join(path), &[])
     }
 
@@ -140,7 +140,7 @@ fn folder_without_one_graph_says_what_to_do() {
         for folder in ["notes", "notes/1"] {
             let repository = TestRepository::with(folder, files);
             for reason in [repository.files().unwrap_err(), repository.pushed(folder).unwrap_err()] {
-                assert!(reason.contains(words), "{reason}");
+                assert!(reason.to_string().contains(words), "{reason}");
             }
         }
     }
@@ -199,7 +199,7 @@ fn weights_that_would_not_be_signed_are_rejected() {
     let repository = TestRepository::with("notes", &DOWNLOAD);
     let check = |weights: &str| repository.files().unwrap().check_weights(&[weights.into()]);
     assert_eq!(check("model.onnx_data"), Ok(()));
-    assert!(check("model_O3.onnx_data").unwrap_err().contains("model_O3.onnx_data"));
+    assert!(check("model_O3.onnx_data").unwrap_err().to_string().contains("model_O3.onnx_data"));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn push_follows_the_links_of_a_cache_snapshot() {
     }
     symlink(repository.0.path().join(snapshot), repository.0.path().join(snapshot).join("1_Pooling/loop"))
         .unwrap();
-    assert!(repository.pushed(snapshot).unwrap_err().contains("levels"));
+    assert!(repository.pushed(snapshot).unwrap_err().to_string().contains("levels"));
     fs::remove_file(repository.0.path().join(snapshot).join("1_Pooling/loop")).unwrap();
     let pushed = repository.pushed(snapshot).unwrap();
     assert!(pushed.files.keys().eq(SHARED), "{pushed:?}");

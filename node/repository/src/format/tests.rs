@@ -117,11 +117,14 @@ fn mixed_cases_are_rejected_by_name() {
         let loaded = scan_repository(repository.path()).files(&id(1));
         let reason =
             loaded.and_then(|files| Source::read(&files.repository, &files.settings, &[])).unwrap_err();
-        assert!(reason.contains(words), "{files:?}: {reason}");
+        assert!(reason.to_string().contains(words), "{files:?}: {reason}");
     }
     let repository = repository(&[("m/config.pbtxt", ENSEMBLE), ("m/1/.keep", "")]);
     assert!(
-        LocalVersion::find(&repository.path().join("m"), &[]).unwrap_err().contains("Triton's ensembles")
+        LocalVersion::find(&repository.path().join("m"), &[])
+            .unwrap_err()
+            .to_string()
+            .contains("Triton's ensembles")
     );
 }
 
@@ -131,7 +134,8 @@ fn upload_names_the_models_of_its_steps_however_they_are_spelled() {
     let file = repository.path().join("4f6e");
     let steps = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
-        let names = received_steps(&received_path(bytes)?, &file)?;
+        let names = received_steps(&received_path(bytes).map_err(|error| error.to_string())?, &file)
+            .map_err(|error| error.to_string())?;
         Ok::<_, String>(names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
     };
     for text in [

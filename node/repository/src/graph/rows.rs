@@ -28,6 +28,7 @@ use self::{
     shape::{Dim, RANK_MAX, Value},
 };
 use super::{Graph, Operation, ValueInfo, name_hash, quoted_name};
+use crate::RowDependence;
 
 /// Why the proof ends at an operator. Completes "the operator X …".
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -55,10 +56,10 @@ pub(crate) fn prove(
     graph: &Graph,
     opset: i64,
     is_function: impl Fn(&Operation) -> bool,
-) -> Result<(), String> {
+) -> Result<(), RowDependence> {
     let Graph { inputs, outputs, initializers, operations, .. } = graph;
     if !graph.is_complete() {
-        return Err("the graph is too large to analyse".to_owned());
+        return Err(RowDependence::Graph("the graph is too large to analyse".to_owned()));
     }
     let mut values = Values::default();
     for (name, literal) in initializers {
@@ -77,16 +78,18 @@ pub(crate) fn prove(
         } else {
             evaluate(operation, &values, opset)
         };
-        let results = results
-            .map_err(|obstacle| format!("the operator {} {obstacle}", quoted_name(&operation.operator)))?;
+        let results = results.map_err(|obstacle| {
+            RowDependence::Graph(format!("the operator {} {obstacle}", quoted_name(&operation.operator)))
+        })?;
         operation.outputs.iter().zip(results).try_for_each(|(name, value)| values.define(*name, value))?;
     }
     let unpadded = |name: &str| values.0.get(&name_hash(name)).filter(|value| !value.is_padded());
     let first_dim = |name: &str| unpadded(name)?.shape.as_ref()?.first().copied();
     match outputs.iter().find(|name| first_dim(name) != Some(Dim::Rows(1))) {
-        Some(name) => {
-            Err(format!("the output {} does not have one row for each input row", quoted_name(name)))
-        }
+        Some(name) => Err(RowDependence::Graph(format!(
+            "the output {} does not have one row for each input row",
+            quoted_name(name)
+        ))),
         None => Ok(()),
     }
 }
@@ -95,11 +98,11 @@ pub(crate) fn prove(
 struct Values(HashMap<u64, Value>);
 
 impl Values {
-    fn define(&mut self, name: u64, value: Value) -> Result<(), String> {
+    fn define(&mut self, name: u64, value: Value) -> Result<(), RowDependence> {
         if is_omitted(name) || self.0.insert(name, value).is_none() {
             Ok(())
         } else {
-            Err("the graph defines a value twice".to_owned())
+            Err(RowDependence::Graph("the graph defines a value twice".to_owned()))
         }
     }
 }
@@ -109,12 +112,16 @@ fn is_omitted(name: u64) -> bool {
     name == name_hash("")
 }
 
-fn input_value(ValueInfo { name, dims }: &ValueInfo) -> Result<Value, String> {
+fn input_value(ValueInfo { name, dims }: &ValueInfo) -> Result<Value, RowDependence> {
     let name = quoted_name(name);
     match &dims[..] {
-        [] => Err(format!("the file declares no dimensions for the input {name}")),
-        [Some(fixed), ..] => Err(format!("the first dimension of the input {name} is fixed at {fixed}")),
-        _ if dims.len() > RANK_MAX => Err(format!("the input {name} has more than {RANK_MAX} dimensions")),
+        [] => Err(RowDependence::Graph(format!("the file declares no dimensions for the input {name}"))),
+        [Some(fixed), ..] => {
+            Err(RowDependence::Graph(format!("the first dimension of the input {name} is fixed at {fixed}")))
+        }
+        _ if dims.len() > RANK_MAX => {
+            Err(RowDependence::Graph(format!("the input {name} has more than {RANK_MAX} dimensions")))
+        }
         [None, rest @ ..] => Ok(Value::of_shape(
             [Dim::Rows(1)].into_iter().chain(rest.iter().copied().map(Dim::from)).collect(),
         )),

@@ -11,6 +11,7 @@ use lineside_wire::{ModelName, ModelVersion};
 
 use super::{files::Files, model_file::model_file, rejected_entry::RejectedEntry};
 use crate::{
+    LoadError,
     export::Export,
     format::{PipelineNeeds, has_model_file, pipeline_file, pipeline_stamps},
     layout::{LINK_OUTSIDE, Layout, MODEL_FILE, SETTINGS_FILES, VersionId, is_unowned, layout},
@@ -41,7 +42,7 @@ pub struct Scan {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModelListing {
     /// Each version's path within the repository, or the reason why it cannot be loaded.
-    pub versions: BTreeMap<ModelVersion, Result<PathBuf, String>>,
+    pub versions: BTreeMap<ModelVersion, Result<PathBuf, LoadError>>,
     /// The version policy, or `None` if the settings cannot be read.
     pub policy: Option<Versions>,
     /// The number of replicas, and the labels that their machines need.
@@ -112,7 +113,7 @@ impl Scan {
     ///
     /// # Errors
     /// The reason why the version cannot be loaded.
-    pub fn files(&self, id: &VersionId) -> Result<Files, String> {
+    pub fn files(&self, id: &VersionId) -> Result<Files, LoadError> {
         let files = self.copies.get(id).unwrap_or(self).locate(id)?;
         files.check_format(self.schema)?;
         Ok(files)
@@ -140,16 +141,18 @@ impl Scan {
     }
 
     /// Finds the files of a version of this repository, whether or not they fit each other.
-    pub(crate) fn locate(&self, id: &VersionId) -> Result<Files, String> {
+    pub(crate) fn locate(&self, id: &VersionId) -> Result<Files, LoadError> {
         let listing = self.models.get(&id.name);
         let listing = listing.and_then(|listing| Some((listing, listing.versions.get(&id.version)?)));
-        let (listing, version_path) = listing.ok_or_else(|| "it is gone".to_owned())?;
-        let version_path = version_path.as_ref().map_err(String::clone)?;
+        let (listing, version_path) = listing.ok_or_else(|| LoadError::Files("it is gone".to_owned()))?;
+        let version_path = version_path.as_ref().map_err(Clone::clone)?;
         let pipeline = pipeline_file(&self.root, version_path, &listing.settings);
         let model = model_file(&self.root, version_path, pipeline.as_deref());
         let settings =
             pipeline.or_else(|| self.own_settings(version_path)).unwrap_or_else(|| listing.settings.clone());
-        let model = model.map_err(|reason| self.with_settings_error(version_path, &settings, reason))?;
+        let model = model.map_err(|reason| {
+            LoadError::Files(self.with_settings_error(version_path, &settings, reason.to_string()))
+        })?;
         Ok(Files { repository: self.root.clone(), model, settings, checked: None })
     }
 
@@ -161,7 +164,7 @@ impl Scan {
             return reason;
         }
         match Source::read(&self.root, settings, self.schema) {
-            Err(error) if error.ends_with(ENSEMBLE) => error,
+            Err(error) if error.to_string().ends_with(ENSEMBLE) => error.to_string(),
             Err(error) => format!("{reason}; also {error}"),
             Ok(_) => reason,
         }
@@ -215,9 +218,9 @@ impl Scan {
                 if self.root.join(&version_path).is_dir() {
                     return Ok(version_path);
                 }
-                Err(format!(
+                Err(LoadError::Files(format!(
                     "the settings of {name} name version {version}, and there is no {name}/{version}/{MODEL_FILE}"
-                ))
+                )))
             });
         }
         listing.policy = Some(settings.versions);

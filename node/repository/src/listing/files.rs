@@ -6,6 +6,7 @@ use std::{
 };
 
 use crate::{
+    LoadError,
     export::{Export, folder_of_graph},
     format::ModelFormat,
     layout::{MODEL_FILE, WASM_FILE},
@@ -31,7 +32,7 @@ impl Files {
     ///
     /// # Errors
     /// A weights file is classified as belonging to another graph or framework.
-    pub fn check_weights(&self, weights: &[PathBuf]) -> Result<(), String> {
+    pub fn check_weights(&self, weights: &[PathBuf]) -> Result<(), LoadError> {
         let folder = folder_of_graph(&self.repository, &self.model);
         let version_path = folder.strip_prefix(&self.repository).ok();
         let version_path = version_path.filter(|_| !weights.is_empty() && folder != self.repository);
@@ -43,11 +44,11 @@ impl Files {
             export.graph_directory().join(file).ancestors().all(|path| export.includes(path))
         };
         weights.iter().find(|file| !is_included(file)).map_or(Ok(()), |file| {
-            Err(format!(
+            Err(LoadError::Files(format!(
                 "its weights are in {}, which is taken for a file of another model and is not copied to other nodes: \
                  put the graph as {MODEL_FILE} into a numbered directory, with its weights and other files beside it",
                 file.display()
-            ))
+            )))
         })
     }
 
@@ -56,7 +57,7 @@ impl Files {
     }
 
     /// Checks that the version is one kind of model, and that its settings are for that kind.
-    pub(crate) fn check_format(&self, schema: TaskSchema) -> Result<(), String> {
+    pub(crate) fn check_format(&self, schema: TaskSchema) -> Result<(), LoadError> {
         let format = self.format();
         let model = self.model.strip_prefix(&self.repository).unwrap_or(&self.model);
         let directory = model.parent().filter(|directory| *directory != Path::new(""));
@@ -65,17 +66,18 @@ impl Files {
         if let Some(module) = module.filter(|module| self.repository.join(module).exists())
             && format == ModelFormat::Onnx
         {
-            return Err(format!(
+            return Err(LoadError::Rejected(format!(
                 "there are both {model} and {}, and a version is one model: give each a name of its own, and join \
                  them in a pipeline",
                 module.display()
-            ));
+            )));
         }
         // Invalid settings are reported when the model is loaded.
         let Ok((source, settings)) = Source::read(&self.repository, &self.settings, schema) else {
             return Ok(());
         };
-        let setting_error = |key, reason: String| Err(source.tell(&SettingError::new(key, reason)));
+        let setting_error =
+            |key, reason: String| Err(LoadError::Rejected(source.tell(&SettingError::new(key, reason))));
         match format {
             ModelFormat::Onnx | ModelFormat::Wasm if settings.steps.is_some() => setting_error(
                 "steps",
@@ -87,10 +89,10 @@ impl Files {
             ModelFormat::Onnx if settings.wasm.is_some() => {
                 setting_error("wasm", format!("this section is for a {WASM_FILE}, and the model is {model}"))
             }
-            ModelFormat::Wasm if settings.wasm.is_none() => Err(format!(
+            ModelFormat::Wasm if settings.wasm.is_none() => Err(LoadError::Rejected(format!(
                 "{model} needs a section [wasm] with its inputs and outputs in {}: see docs/guides/webassembly.md",
                 self.settings.display()
-            )),
+            ))),
             ModelFormat::Onnx | ModelFormat::Wasm | ModelFormat::Pipeline => Ok(()),
         }
     }

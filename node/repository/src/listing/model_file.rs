@@ -6,6 +6,7 @@ use std::{
 };
 
 use crate::{
+    LoadError,
     export::Export,
     foreign::is_gguf,
     format::wasm_module_in,
@@ -16,7 +17,7 @@ use crate::{
 
 /// Returns the expected path, within the repository, of the model file of the version at `version_path`. It may not
 /// exist.
-fn expected_file(root: &Path, version_path: &Path) -> Result<PathBuf, String> {
+fn expected_file(root: &Path, version_path: &Path) -> Result<PathBuf, LoadError> {
     let directory = root.join(version_path);
     let graph =
         Export::of_version(root, version_path)?.map(|export| export.graph).or_else(|| graph_in(&directory));
@@ -37,7 +38,7 @@ pub(crate) fn model_file(
     root: &Path,
     version_path: &Path,
     pipeline: Option<&Path>,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, LoadError> {
     let file = pipeline.map_or_else(|| expected_file(root, version_path), |file| Ok(file.to_owned()))?;
     let unreadable = |error: io::Error| format!("{} cannot be read: {error}", version_path.display());
     let real = match fs::canonicalize(root.join(&file)) {
@@ -46,25 +47,25 @@ pub(crate) fn model_file(
             let hint = file.parent().and_then(|directory| describe_contents(&root.join(directory)));
             let hint = hint.filter(|_| layout(version_path) == Layout::Directory);
             return Err(match hint {
-                Some(hint) => format!("there is no {}: {hint}", file.display()),
-                None => format!("there is no {}", file.display()),
+                Some(hint) => LoadError::Files(format!("there is no {}: {hint}", file.display())),
+                None => LoadError::Files(format!("there is no {}", file.display())),
             });
         }
-        Err(error) => return Err(unreadable(error)),
+        Err(error) => return Err(LoadError::Files(unreadable(error))),
     };
     if !real.starts_with(root) {
-        return Err(LINK_OUTSIDE.to_owned());
+        return Err(LoadError::Files(LINK_OUTSIDE.to_owned()));
     }
-    let metadata = fs::metadata(&real).map_err(unreadable)?;
+    let metadata = fs::metadata(&real).map_err(unreadable).map_err(LoadError::Files)?;
     match metadata.len() {
         _ if !metadata.is_file() => {
-            Err(format!("{} cannot be read: it is not a file", version_path.display()))
+            Err(LoadError::Files(format!("{} cannot be read: it is not a file", version_path.display())))
         }
-        0 => Err("the file is empty: copy the model again".to_owned()),
-        bytes if bytes > MODEL_BYTES_MAX && !is_gguf(&file) => Err(format!(
+        0 => Err(LoadError::Files("the file is empty: copy the model again".to_owned())),
+        bytes if bytes > MODEL_BYTES_MAX && !is_gguf(&file) => Err(LoadError::Files(format!(
             "the file has {bytes} bytes: at most {MODEL_BYTES_MAX} are allowed; keep the weights of large models \
              in files beside it"
-        )),
+        ))),
         _ => Ok(real),
     }
 }

@@ -336,7 +336,7 @@ mod tests {
                 Ok(()) => String::new(),
                 Err(error) => source.tell(&error),
             },
-            Err(message) => message,
+            Err(message) => message.to_string(),
         }
     }
 

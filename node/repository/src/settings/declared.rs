@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use lineside_wire::{Datatype, DeclaredInfo, TensorSpec};
 
 use super::{SettingError, nearest};
-use crate::Signature;
+use crate::{LoadError, Signature};
 
 /// The tensors that a `config.pbtxt` names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,14 +72,17 @@ impl DeclaredTensors {
         Ok(())
     }
 
-    fn check_one(&self, side: &str, tensor: &DeclaredTensor, specs: &[TensorSpec]) -> Result<(), String> {
+    fn check_one(&self, side: &str, tensor: &DeclaredTensor, specs: &[TensorSpec]) -> Result<(), LoadError> {
         let Some(spec) = specs.iter().find(|spec| spec.name == tensor.name) else {
-            return Err(unknown_tensor_message(side, &tensor.name, specs));
+            return Err(LoadError::Settings(unknown_tensor_message(side, &tensor.name, specs)));
         };
         if let Some(datatype) = tensor.datatype
             && datatype != spec.datatype
         {
-            return Err(format!("is declared as {datatype}, but the model's is {}", spec.datatype));
+            return Err(LoadError::Settings(format!(
+                "is declared as {datatype}, but the model's is {}",
+                spec.datatype
+            )));
         }
         // The model's file omits the rank of some outputs.
         let Some(dims) = tensor.dims.as_ref().filter(|_| !spec.shape.is_empty()) else { return Ok(()) };
@@ -87,22 +90,22 @@ impl DeclaredTensors {
         let whole: Vec<i64> = batch.into_iter().chain(dims.iter().copied()).collect();
         let fits = |(declared, real): (&i64, &i64)| *declared < 0 || *real < 0 || declared == real;
         if batch.is_some() && spec.shape.first().is_some_and(|first| *first >= 0) {
-            return Err(format!(
+            return Err(LoadError::Settings(format!(
                 "is {} in the model, whose first dimension does not vary: max_batch_size {} says that it does; write \
                  max_batch_size: 0 and the whole shape in dims",
                 Dims(&spec.shape),
                 self.max_batch_size
-            ));
+            )));
         }
         if whole.len() == spec.shape.len() && whole.iter().zip(&spec.shape).all(fits) {
             Ok(())
         } else {
-            Err(format!(
+            Err(LoadError::Settings(format!(
                 "is declared as {}{}, but the model's shape is {}",
                 Dims(&whole),
                 if batch.is_some() { " (with the batch dimension of max_batch_size)" } else { "" },
                 Dims(&spec.shape)
-            ))
+            )))
         }
     }
 }

@@ -24,6 +24,7 @@ use super::{
     SettingError, Settings, TaskSchema,
     pbtxt::{self, Config},
 };
+use crate::LoadError;
 
 /// The settings file in a model's directory.
 const SETTINGS_FILE: &str = "model.toml";
@@ -88,9 +89,10 @@ impl Source {
     ///
     /// # Errors
     /// The file is unreadable or invalid. The message names the file, the line and the key.
-    pub fn read(repository: &Path, path: &Path, schema: TaskSchema) -> Result<(Self, Settings), String> {
+    pub fn read(repository: &Path, path: &Path, schema: TaskSchema) -> Result<(Self, Settings), LoadError> {
         let name = path.display().to_string();
-        let root = fs::canonicalize(repository).map_err(|error| format!("{name} cannot be read: {error}"))?;
+        let root = fs::canonicalize(repository)
+            .map_err(|error| LoadError::Settings(format!("{name} cannot be read: {error}")))?;
         let triton = triton_path(path);
         let mut source = match read_inside(&root, &root.join(path), SETTINGS_BYTES_MAX) {
             Ok(text) => Self { name, text, is_present: true, ..Self::default() },
@@ -100,7 +102,7 @@ impl Source {
                     None => Ok((Self { name, ..Self::default() }, Settings::default())),
                 };
             }
-            Err(error) => return Err(format!("{name} {error}")),
+            Err(error) => return Err(LoadError::Settings(format!("{name} {error}"))),
         };
         let settings = source.parse(schema)?;
         source.warn_of_others(&root, triton.into_iter().chain(beside(path)));
@@ -118,20 +120,20 @@ impl Source {
         }
     }
 
-    fn read_triton(root: &Path, path: &Path, instead_of: String) -> Result<(Self, Settings), String> {
+    fn read_triton(root: &Path, path: &Path, instead_of: String) -> Result<(Self, Settings), LoadError> {
         let name = path.display().to_string();
         let text = match read_inside(root, &root.join(path), SETTINGS_BYTES_MAX) {
             Ok(text) => text,
             Err(ReadError::Missing) => {
                 return Ok((Self { name: instead_of, ..Self::default() }, Settings::default()));
             }
-            Err(error) => return Err(format!("{name} {error}")),
+            Err(error) => return Err(LoadError::Settings(format!("{name} {error}"))),
         };
         let directory = path.parent().and_then(Path::file_name).and_then(|directory| directory.to_str());
         let config = pbtxt::read(&text, directory).map_err(|error| {
             let field = if error.field.is_empty() { String::new() } else { format!(", {}", error.field) };
             let message = format!("{name} line {}{field}: {}", error.line, error.reason);
-            printable(&message)
+            LoadError::Settings(printable(&message))
         })?;
         let Config { settings, warnings, key_lines } = config;
         let warnings = warnings.into_iter().map(|(line, text)| {
@@ -174,7 +176,7 @@ impl Source {
         self.warnings.extend(warnings);
     }
 
-    fn parse(&self, schema: TaskSchema) -> Result<Settings, String> {
+    fn parse(&self, schema: TaskSchema) -> Result<Settings, LoadError> {
         let mut top_keys = Vec::new();
         let parsed = DeTable::parse(&self.text).and_then(|mut document| {
             document.get_mut().iter_mut().for_each(|(_, value)| accept_whole_floats(value, &self.text));
@@ -214,13 +216,13 @@ impl Source {
                 None if key.is_empty() => report += &format!(": {message}"),
                 None => report += &format!(", {key}: {message}"),
             }
-            report.lines().collect::<Vec<_>>().join(" ")
+            LoadError::Settings(report.lines().collect::<Vec<_>>().join(" "))
         })?;
         let misplaced = top_keys.iter().find_map(|(span, key)| {
             let reason = settings.misplaced(key)?;
             Some(format!("{} line {}, {key}: {reason}", self.name, self.line_at(span.start)))
         });
-        misplaced.map_or(Ok(settings), Err)
+        misplaced.map_or(Ok(settings), |why| Err(LoadError::Settings(why)))
     }
 
     fn line_at(&self, offset: usize) -> usize {
@@ -383,7 +385,10 @@ mod tests {
         let integers = "versions = [1, 10]\n[instances]\ncount = 2\n[limits]\nelements_max = 1000\n";
         assert_eq!(parse(floats).unwrap(), parse(integers).unwrap());
         for invalid in ["copies = 2.5", "copies = 2.50", "copies = 2.5e0", "copies = -1.0", "copies = inf"] {
-            assert!(parse(invalid).unwrap_err().starts_with("w.toml line 1, copies: invalid"), "{invalid}");
+            assert!(
+                parse(invalid).unwrap_err().to_string().starts_with("w.toml line 1, copies: invalid"),
+                "{invalid}"
+            );
         }
     }
 
@@ -396,11 +401,18 @@ mod tests {
         let settings = Path::new("weld/model.toml");
         assert_eq!(Source::read(&models, settings, &[]).unwrap().1, Settings::default());
         fs::write(models.join(settings), "#".repeat((64 << 10) + 1)).unwrap();
-        assert!(Source::read(&models, settings, &[]).unwrap_err().contains("larger than 65536 bytes"));
+        assert!(
+            Source::read(&models, settings, &[]).unwrap_err().to_string().contains("larger than 65536 bytes")
+        );
         fs::remove_file(models.join(settings)).unwrap();
         assert_eq!(Source::read(&models, settings, &[]).unwrap().0.path(), None);
         std::os::unix::fs::symlink(root.path().join("secret.toml"), models.join(settings)).unwrap();
-        assert!(Source::read(&models, settings, &[]).unwrap_err().contains("link out of the repository"));
+        assert!(
+            Source::read(&models, settings, &[])
+                .unwrap_err()
+                .to_string()
+                .contains("link out of the repository")
+        );
 
         let folder =
             Folder::new(&models, &fs::canonicalize(&models).unwrap().join("weld/1/model.onnx"), settings);
@@ -409,11 +421,14 @@ mod tests {
         assert_eq!(folder.read("labels.txt", 9).unwrap(), "old");
         fs::write(models.join("weld/1/labels.txt"), "new").unwrap();
         assert_eq!(folder.read("labels.txt", 9).unwrap(), "new", "the version's own comes first");
-        assert!(folder.read("labels.txt", 2).unwrap_err().contains("larger than 2 bytes"));
+        assert!(folder.read("labels.txt", 2).unwrap_err().to_string().contains("larger than 2 bytes"));
         for out in ["../weld/labels.txt", "/etc/passwd", "", "./labels.txt"] {
-            assert!(folder.read(out, 9).unwrap_err().contains("leads out of the model's directory"), "{out}");
+            assert!(
+                folder.read(out, 9).unwrap_err().to_string().contains("leads out of the model's directory"),
+                "{out}"
+            );
         }
-        assert!(folder.read("other.txt", 9).unwrap_err().contains("no file other.txt"));
+        assert!(folder.read("other.txt", 9).unwrap_err().to_string().contains("no file other.txt"));
     }
 
     #[test]
@@ -437,7 +452,10 @@ mod tests {
                 assert_eq!(read(file, &bytes).as_ref(), Ok(&expected), "{file} with {variant}");
             }
             let message = read(file, b"# gr\xfcn").unwrap_err();
-            assert!(message.starts_with(&format!("weld/{file} is not UTF-8: line 1")), "{message}");
+            assert!(
+                message.to_string().starts_with(&format!("weld/{file} is not UTF-8: line 1")),
+                "{message}"
+            );
         }
     }
 
@@ -462,7 +480,7 @@ mod tests {
         put("weld/config.pbtxt", "backend: \"python\"");
         let message = read().unwrap_err();
         assert!(
-            message.starts_with("weld/config.pbtxt line 1, backend: \"python\" is not served"),
+            message.to_string().starts_with("weld/config.pbtxt line 1, backend: \"python\" is not served"),
             "{message}"
         );
 

@@ -12,7 +12,7 @@ use super::{
     file::{ReadError, bytes_inside, directory_of},
     files_of,
 };
-use crate::{folder_of_graph, layout::is_unowned};
+use crate::{LoadError, folder_of_graph, layout::is_unowned};
 
 /// The search path for a model's auxiliary files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,29 +57,31 @@ impl Folder {
     ///
     /// # Errors
     /// The file is outside the model's directory, missing, too large, or not text.
-    pub fn read(&self, name: &str, bytes_max: u64) -> Result<String, String> {
+    pub fn read(&self, name: &str, bytes_max: u64) -> Result<String, LoadError> {
         let found = self.find(name, bytes_max)?;
-        found.ok_or_else(|| format!("there is no file {name} in the model's directory"))
+        found.ok_or_else(|| LoadError::Settings(format!("there is no file {name} in the model's directory")))
     }
 
     /// Like [`Self::read`], but returns `None` for a missing file.
     ///
     /// # Errors
     /// The file exists but cannot be read.
-    pub fn find(&self, name: &str, bytes_max: u64) -> Result<Option<String>, String> {
+    pub fn find(&self, name: &str, bytes_max: u64) -> Result<Option<String>, LoadError> {
         let text = self.find_bytes(name, bytes_max)?.map(text::read).transpose();
-        text.map_err(|error| format!("{name} {error}"))
+        text.map_err(|error| LoadError::Settings(format!("{name} {error}")))
     }
 
     /// Like [`Self::find`], for a binary file.
     ///
     /// # Errors
     /// The file exists but cannot be read.
-    pub fn find_bytes(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
+    pub fn find_bytes(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, LoadError> {
         let path = Path::new(name);
         let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
-            return Err(format!("{name:?} leads out of the model's directory: name a file in it"));
+            return Err(LoadError::Settings(format!(
+                "{name:?} leads out of the model's directory: name a file in it"
+            )));
         }
         let is_listed = self.listed.as_ref().is_none_or(|listed| listed.iter().any(|file| file == name));
         let is_single_file = self.places.first() == Some(&self.root);
@@ -88,7 +90,7 @@ impl Folder {
             match bytes_inside(&self.root, &place.join(path), bytes_max) {
                 Ok(bytes) => return Ok(Some(bytes)),
                 Err(ReadError::Missing) => {}
-                Err(error) => return Err(format!("{name} {error}")),
+                Err(error) => return Err(LoadError::Settings(format!("{name} {error}"))),
             }
         }
         Ok(None)

@@ -158,7 +158,8 @@ impl OnnxRuntime {
     /// # Errors
     /// See [`OpenError`].
     pub fn open_decoder(&self, spec: &DecoderSpec) -> Result<Box<dyn Decoder>, OpenError> {
-        guarded(|| self.open_decoder_unguarded(spec)).unwrap_or_else(|panic| Err(OpenError::Panicked(panic)))
+        guarded(|| self.open_decoder_unguarded(spec))
+            .unwrap_or_else(|panic| Err(OpenError::Panicked(panic.0)))
     }
 
     fn open_decoder_unguarded(&self, spec: &DecoderSpec) -> Result<Box<dyn Decoder>, OpenError> {

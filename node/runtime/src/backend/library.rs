@@ -60,7 +60,7 @@ impl OnnxRuntime {
             let built = built.and_then(|environment| allocator::register(&environment).map(|()| environment));
             built.map_err(|error| error.message().to_owned())
         })
-        .unwrap_or_else(Err)
+        .unwrap_or_else(|why| Err(why.to_string()))
         .map_err(unusable)?;
         environment.set_log_level(LogLevel::Warning);
         let file = std::fs::canonicalize(&library).unwrap_or_else(|_| library.clone());

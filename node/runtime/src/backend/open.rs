@@ -33,7 +33,7 @@ impl Backend for OnnxRuntime {
 
     fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         guarded(|| self.open_unguarded(model, options))
-            .unwrap_or_else(|panic| Err(OpenError::Panicked(panic)))
+            .unwrap_or_else(|panic| Err(OpenError::Panicked(panic.0)))
     }
 
     fn library(&self) -> String {
@@ -127,7 +127,7 @@ impl Opener<'_> {
                 None
             }
             Some(Err(reason)) => {
-                debug!(reason, model = %model.display(), "the sessions do not share their weights");
+                debug!(%reason, model = %model.display(), "the sessions do not share their weights");
                 None
             }
             None => None,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_node_repository::settings::Precision;
+use lineside_node_repository::{LoadError, settings::Precision};
 use serde_json::{Map, Value};
 
 /// The option with OpenVINO's own properties, as JSON by device.
@@ -54,13 +54,13 @@ pub(super) struct OpenVinoConfig {
 ///
 /// # Errors
 /// The library is too old, and the settings specify a precision.
-pub(super) fn is_configurable(library: &str, precision: Option<Precision>) -> Result<bool, String> {
+pub(super) fn is_configurable(library: &str, precision: Option<Precision>) -> Result<bool, LoadError> {
     let minor =
         library.strip_prefix("onnxruntime 1.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
     match (minor, precision) {
-        (Some(..23), Some(_)) => Err(format!(
+        (Some(..23), Some(_)) => Err(LoadError::Settings(format!(
             "{library} is too old for [execution] precision: run `lineside runtime install --provider openvino`"
-        )),
+        ))),
         (Some(..23), None) => Ok(false),
         _ => Ok(true),
     }
@@ -74,11 +74,12 @@ pub(super) fn configure(
     mut options: BTreeMap<String, String>,
     precision: Option<Precision>,
     cpu: CpuSupport,
-) -> Result<OpenVinoConfig, String> {
+) -> Result<OpenVinoConfig, LoadError> {
     let malformed =
         || format!("the option {CONFIG} must be JSON, such as '{{\"CPU\": {{\"NUM_STREAMS\": \"1\"}}}}'");
     let config = options.get(CONFIG).map_or(Ok(BTreeMap::new()), |text| serde_json::from_str(text));
-    let mut config: BTreeMap<String, Map<String, Value>> = config.map_err(|_| malformed())?;
+    let mut config: BTreeMap<String, Map<String, Value>> =
+        config.map_err(|_| LoadError::Settings(malformed()))?;
     let requested = requested_precision(precision, &options, &config)?;
     let mut first = None;
     for device in devices(options.get("device_type").map_or("", String::as_str)) {
@@ -91,7 +92,10 @@ pub(super) fn configure(
         }
         first.get_or_insert((precision, warning));
     }
-    options.insert(CONFIG.to_owned(), serde_json::to_string(&config).map_err(|_| malformed())?);
+    options.insert(
+        CONFIG.to_owned(),
+        serde_json::to_string(&config).map_err(|_| LoadError::Settings(malformed()))?,
+    );
     let (precision, warning) = first.unwrap_or_default();
     Ok(OpenVinoConfig { options, precision, warning })
 }
@@ -108,18 +112,20 @@ fn requested_precision(
     setting: Option<Precision>,
     options: &BTreeMap<String, String>,
     config: &BTreeMap<String, Map<String, Value>>,
-) -> Result<Precision, String> {
+) -> Result<Precision, LoadError> {
     // `ACCURACY` keeps the model's own types.
     let option = options.get("precision").map(|text| if text == "ACCURACY" { "fp32" } else { text });
     let hints =
         config.values().filter_map(|properties| Some(properties.get(HINT)?.as_str().unwrap_or_default()));
     let mut requested = setting;
     for named in option.into_iter().chain(hints) {
-        let named = named.parse()?;
+        let named = named.parse().map_err(LoadError::Settings)?;
         let first = *requested.get_or_insert(named);
         if first != named {
             let (first, named) = (first.as_str(), named.as_str());
-            return Err(format!("both {first} and {named} are named: keep only [execution] precision"));
+            return Err(LoadError::Settings(format!(
+                "both {first} and {named} are named: keep only [execution] precision"
+            )));
         }
     }
     Ok(requested.unwrap_or_default())
@@ -160,7 +166,7 @@ mod tests {
         options: &[(&str, &str)],
         precision: Option<Precision>,
         cpu: CpuSupport,
-    ) -> Result<OpenVinoConfig, String> {
+    ) -> Result<OpenVinoConfig, LoadError> {
         configure(
             options.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect(),
             precision,
@@ -224,7 +230,7 @@ mod tests {
             ((CONFIG, "config.json"), None, "must be JSON"),
         ] {
             let error = configure_with(&[option], precision, NATIVE).unwrap_err();
-            assert!(error.contains(reason), "{error}");
+            assert!(error.to_string().contains(reason), "{error}");
         }
     }
 }

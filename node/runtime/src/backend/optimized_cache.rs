@@ -17,7 +17,7 @@ use std::{
     time::SystemTime,
 };
 
-use lineside_node_repository::digest::Sha256;
+use lineside_node_repository::{LoadError, digest::Sha256};
 use ort::session::Session;
 use tempfile::TempDir;
 use tracing::{debug, warn};
@@ -95,28 +95,29 @@ impl Location<'_> {
     ///
     /// # Errors
     /// The optimised model is unavailable. Only opening the original shows whether the model itself is at fault.
-    pub(super) fn open(&self, model: &Path, opener: &Opener<'_>) -> Result<OptimizedModel, String> {
+    pub(super) fn open(&self, model: &Path, opener: &Opener<'_>) -> Result<OptimizedModel, LoadError> {
         let open = |directory: &Path| {
             let graph = directory.join(GRAPH);
-            let first =
-                opener.open(&graph, OpenMode::Optimised).map_err(|error| error.message().to_owned())?;
+            let first = opener
+                .open(&graph, OpenMode::Optimised)
+                .map_err(|error| LoadError::Runtime(error.message().to_owned()))?;
             Ok(OptimizedModel { graph, first, temp_dir: None })
         };
         match self {
             Self::Temporary => {
-                let temp_dir = TempDir::with_prefix("lineside-").map_err(|error| error.to_string())?;
+                let temp_dir = TempDir::with_prefix("lineside-").map_err(LoadError::runtime)?;
                 write_optimised(model, opener, temp_dir.path())?;
                 let optimised = open(temp_dir.path())?;
                 Ok(OptimizedModel { temp_dir: Some(temp_dir), ..optimised })
             }
             Self::Cached { home, key } => {
-                for directory in find_entries(home, key).map_err(|error| error.to_string())? {
+                for directory in find_entries(home, key).map_err(LoadError::runtime)? {
                     let is_intact = hash(&directory)
                         .is_ok_and(|digits| entry_name(key, &digits) == file_name(&directory));
                     match is_intact.then(|| open(&directory)) {
                         Some(Ok(optimised)) => return Ok(optimised),
                         Some(Err(reason)) => {
-                            debug!(reason, ?directory, "cannot open a cached optimised model");
+                            debug!(%reason, ?directory, "cannot open a cached optimised model");
                         }
                         None => warn!(?directory, "a cached optimised model is damaged; rebuilding it"),
                     }
@@ -130,27 +131,28 @@ impl Location<'_> {
 }
 
 /// Writes the optimised model, and ensures that it has the original's inputs and outputs.
-fn write_optimised(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<(), String> {
+fn write_optimised(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<(), LoadError> {
     let open = |file: &Path, mode| opener.open(file, mode).map_err(|error| error.message().to_owned());
     let session = |file: &Path, mode| signature(&open(file, mode)?).map_err(|error| error.to_string());
     let graph = directory.join(GRAPH);
-    let wanted = session(model, OpenMode::Writing(directory))?;
-    if wanted == session(&graph, OpenMode::Optimised)? {
+    let wanted = session(model, OpenMode::Writing(directory)).map_err(LoadError::Runtime)?;
+    if wanted == session(&graph, OpenMode::Optimised).map_err(LoadError::Runtime)? {
         return Ok(());
     }
     let names: Vec<&str> = wanted.inputs.iter().map(|spec| spec.name.as_str()).collect();
-    let written = fs::read(&graph).map_err(|error| error.to_string())?;
-    let trimmed = remove_extra_inputs(&written, &names).ok_or("what was written is not a model")?;
-    fs::write(&graph, trimmed).map_err(|error| error.to_string())?;
-    if wanted == session(&graph, OpenMode::Optimised)? {
+    let written = fs::read(&graph).map_err(LoadError::runtime)?;
+    let trimmed = remove_extra_inputs(&written, &names)
+        .ok_or_else(|| LoadError::Runtime("what was written is not a model".to_owned()))?;
+    fs::write(&graph, trimmed).map_err(LoadError::runtime)?;
+    if wanted == session(&graph, OpenMode::Optimised).map_err(LoadError::Runtime)? {
         Ok(())
     } else {
-        Err("the optimised model has different inputs or outputs".to_owned())
+        Err(LoadError::Runtime("the optimised model has different inputs or outputs".to_owned()))
     }
 }
 
-fn insert(model: &Path, opener: &Opener<'_>, home: &Path, key: &str) -> Result<PathBuf, String> {
-    let describe = |error: io::Error| format!("{}: {error}", home.display());
+fn insert(model: &Path, opener: &Opener<'_>, home: &Path, key: &str) -> Result<PathBuf, LoadError> {
+    let describe = |error: io::Error| LoadError::Runtime(format!("{}: {error}", home.display()));
     fs::create_dir_all(home).map_err(describe)?;
     let written = TempDir::with_prefix_in(UNFINISHED_PREFIX, home).map_err(describe)?;
     write_optimised(model, opener, written.path())?;

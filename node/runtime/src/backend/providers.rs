@@ -9,7 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lineside_node_repository::settings::{Execution, Precision};
+use lineside_node_repository::{
+    LoadError,
+    settings::{Execution, Precision},
+};
 use lineside_wire::spelling;
 use ort::{
     ep::{self, ArbitrarilyConfigurableExecutionProvider, ExecutionProvider, ExecutionProviderDispatch},
@@ -30,7 +33,7 @@ struct KnownProvider {
     is_device: bool,
     /// Returns whether the loaded library was built with the provider.
     is_available: fn() -> ort::Result<bool>,
-    make: fn(ProviderContext<'_>) -> Result<ExecutionProviderDispatch, String>,
+    make: fn(ProviderContext<'_>) -> Result<ExecutionProviderDispatch, LoadError>,
 }
 
 /// The inputs for configuring a provider.
@@ -58,7 +61,7 @@ const KNOWN: [KnownProvider; 14] = [
         names: &[CPU],
         is_device: false,
         is_available: || Ok(true),
-        make: |_| Err("it takes no options".to_owned()),
+        make: |_| Err(LoadError::Settings("it takes no options".to_owned())),
     },
     KnownProvider {
         names: &["cuda"],
@@ -368,7 +371,7 @@ fn with_any_options<P>(
     mut provider: P,
     context: ProviderContext<'_>,
     cache_keys: &[&str],
-) -> Result<ExecutionProviderDispatch, String>
+) -> Result<ExecutionProviderDispatch, LoadError>
 where
     P: ArbitrarilyConfigurableExecutionProvider + Into<ExecutionProviderDispatch>,
 {
@@ -379,7 +382,7 @@ where
     }
     for (key, value) in context.options {
         if key.contains('\0') || value.contains('\0') {
-            return Err("an option holds a zero byte".to_owned());
+            return Err(LoadError::Settings("an option holds a zero byte".to_owned()));
         }
         provider = provider.with_arbitrary_config(key, value);
     }
@@ -402,17 +405,18 @@ fn with_known_options<P: Into<ExecutionProviderDispatch>>(
     provider: P,
     context: ProviderContext<'_>,
     supported: &str,
-    set: impl Fn(P, &str, &str) -> Result<P, String>,
-) -> Result<ExecutionProviderDispatch, String> {
+    set: impl Fn(P, &str, &str) -> Result<P, LoadError>,
+) -> Result<ExecutionProviderDispatch, LoadError> {
     let mut provider = provider;
     for (key, value) in context.options {
-        provider = set(provider, key, value)
-            .map_err(|reason| format!("the option {key} = {value:?}: {reason}; it takes {supported}"))?;
+        provider = set(provider, key, value).map_err(|reason| {
+            LoadError::Settings(format!("the option {key} = {value:?}: {reason}; it takes {supported}"))
+        })?;
     }
     Ok(provider.into())
 }
 
-fn migraphx(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, String> {
+fn migraphx(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, LoadError> {
     let supported = "device_id, fp16, int8, exhaustive_tune, save_model, load_model and mem_limit";
     with_known_options(ep::MIGraphX::default(), context, supported, |provider, key, value| {
         Ok(match key {
@@ -423,34 +427,34 @@ fn migraphx(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, S
             "save_model" => provider.with_save_model(value),
             "load_model" => provider.with_load_model(value),
             "mem_limit" => provider.with_mem_limit(number(value)?),
-            _ => return Err("it is unknown".to_owned()),
+            _ => return Err(LoadError::Settings("it is unknown".to_owned())),
         })
     })
 }
 
-fn directml(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, String> {
+fn directml(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, LoadError> {
     with_known_options(ep::DirectML::default(), context, "device_id", |provider, key, value| match key {
         "device_id" => Ok(provider.with_device_id(number(value)?)),
-        _ => Err("it is unknown".to_owned()),
+        _ => Err(LoadError::Settings("it is unknown".to_owned())),
     })
 }
 
-fn acl(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, String> {
+fn acl(context: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, LoadError> {
     with_known_options(ep::ACL::default(), context, "fast_math", |provider, key, value| match key {
         "fast_math" => Ok(provider.with_fast_math(boolean(value)?)),
-        _ => Err("it is unknown".to_owned()),
+        _ => Err(LoadError::Settings("it is unknown".to_owned())),
     })
 }
 
-fn number<N: std::str::FromStr>(value: &str) -> Result<N, String> {
-    value.parse().map_err(|_| "it is not a number in the valid range".to_owned())
+fn number<N: std::str::FromStr>(value: &str) -> Result<N, LoadError> {
+    value.parse().map_err(|_| LoadError::Settings("it is not a number in the valid range".to_owned()))
 }
 
-fn boolean(value: &str) -> Result<bool, String> {
+fn boolean(value: &str) -> Result<bool, LoadError> {
     match value {
         "1" | "true" => Ok(true),
         "0" | "false" => Ok(false),
-        _ => Err("it is neither true nor false".to_owned()),
+        _ => Err(LoadError::Settings("it is neither true nor false".to_owned())),
     }
 }
 
@@ -493,8 +497,11 @@ mod tests {
         assert_eq!(option_string(OPENVINO, &toml::Value::String("GPU.0".to_owned())), "GPU.0");
         let options = BTreeMap::from([("warp_speed".to_owned(), "9".to_owned())]);
         let context = ProviderContext { options: &options, cache_dir: None, threads: 1 };
-        let error = directml(context).err().unwrap_or_default();
-        assert!(error.contains("warp_speed") && error.contains("device_id"), "{error}");
+        let error = directml(context).err().unwrap().to_string();
+        assert!(
+            error.to_string().contains("warp_speed") && error.to_string().contains("device_id"),
+            "{error}"
+        );
         assert!(with_any_options(ep::CUDA::default(), context, &[]).is_ok());
     }
 }

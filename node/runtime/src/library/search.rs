@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lineside_install::{NO_CACHE, cache_directory, find_python_package};
+use lineside_install::{NO_CACHE, PythonError, cache_directory, find_python_package};
 
 use super::{
     NotFound, Origin, RuntimeLibrary, SearchedPlace, header,
@@ -70,7 +70,7 @@ impl SearchPaths {
     /// Runs the search. `python` is called only if all earlier places fail, since it starts a process.
     pub(super) fn search(
         &self,
-        python: impl FnOnce() -> Result<Vec<PathBuf>, String>,
+        python: impl FnOnce() -> Result<Vec<PathBuf>, PythonError>,
     ) -> Result<RuntimeLibrary, NotFound> {
         for (origin, path) in [(Origin::Named, &self.named), (Origin::Variable, &self.variable)] {
             if let Some(path) = path {
@@ -158,7 +158,7 @@ impl Search {
         })
     }
 
-    fn in_python(&mut self, package: Result<Vec<PathBuf>, String>) -> Option<(Origin, PathBuf)> {
+    fn in_python(&mut self, package: Result<Vec<PathBuf>, PythonError>) -> Option<(Origin, PathBuf)> {
         let origin = Origin::Python;
         match package {
             Ok(places) if places.is_empty() => {
@@ -383,7 +383,10 @@ mod tests {
     fn every_place_is_reported_if_nothing_is_found() {
         let mut machine = Machine::new();
         machine.places.cache = None;
-        let error = machine.places.search(|| Err("there is no python3".into())).unwrap_err();
+        let error = machine
+            .places
+            .search(|| Err(PythonError::Interpreter("there is no python3".into())))
+            .unwrap_err();
         let reasons: Vec<_> =
             error.searched.iter().map(|searched| (searched.origin, &searched.why[..])).collect();
         assert_eq!(

@@ -1,6 +1,9 @@
 //! Decides the batch size from a measurement and the settings.
 
-use lineside_node_repository::settings::{Batching, BatchingMode};
+use lineside_node_repository::{
+    LoadError,
+    settings::{Batching, BatchingMode},
+};
 
 use super::Measurement;
 
@@ -41,13 +44,13 @@ pub(super) fn gain((rows, ns): (u64, u64), timing: (u64, u64)) -> f64 {
 ///
 /// # Errors
 /// The settings require batching, but the model cannot be batched.
-pub fn decide(measured: &Measurement, batching: &Batching) -> Result<Decision, String> {
+pub fn decide(measured: &Measurement, batching: &Batching) -> Result<Decision, LoadError> {
     let configured = batching.max_size.map(u64::from);
     match (batching.mode, &measured.unfit) {
         (BatchingMode::Off, _) => Ok(Decision::unbatched("off: its settings say so")),
-        (BatchingMode::On, Some(reason)) => {
-            Err(format!("[batching] mode = \"on\", and requests of this model cannot be batched: {reason}"))
-        }
+        (BatchingMode::On, Some(reason)) => Err(LoadError::Settings(format!(
+            "[batching] mode = \"on\", and requests of this model cannot be batched: {reason}"
+        ))),
         (BatchingMode::Auto, Some(reason)) => Ok(Decision::unbatched(format!("not batched: {reason}"))),
         (_, None) if configured.is_some_and(|size| size <= 1) => {
             Ok(Decision::unbatched("off: its settings say at most 1 row"))
@@ -173,7 +176,7 @@ mod tests {
         let unfit = Measurement { unfit: Some(reason.clone()), timings: Vec::new() };
         let auto = decide(&unfit, &Batching::default()).unwrap();
         assert_eq!(auto, Decision::unbatched(format!("not batched: {reason}")));
-        assert!(decide(&unfit, &batching(BatchingMode::On, None)).unwrap_err().contains(&reason));
+        assert!(decide(&unfit, &batching(BatchingMode::On, None)).unwrap_err().to_string().contains(&reason));
         assert_eq!(decide(&unfit, &batching(BatchingMode::Off, None)).unwrap().max_size, 1);
     }
 }

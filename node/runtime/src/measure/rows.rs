@@ -1,7 +1,7 @@
 //! Generates synthetic rows, and compares a model's results for them.
 
 use half::{bf16, f16};
-use lineside_node_repository::settings::ELEMENTS_MAX;
+use lineside_node_repository::{RowDependence, settings::ELEMENTS_MAX};
 use lineside_wire::{AlignedBuffer, Datatype, Tensor, TensorSpec, bytes_tensor};
 
 use crate::backend::RunError;
@@ -102,31 +102,37 @@ impl Rng {
 ///
 /// # Errors
 /// A description of the difference.
-pub(super) fn check_independent(alone: [&Tensor; 2], together: &Tensor) -> Result<(), String> {
+pub(super) fn check_independent(alone: [&Tensor; 2], together: &Tensor) -> Result<(), RowDependence> {
     let name = &together.name;
     let (first, row_dims) = match together.shape.dims().split_first() {
         Some((first, row_dims)) => (*first, row_dims),
-        None => return Err(format!("the output {name:?} has no dimensions")),
+        None => return Err(RowDependence::Sample(format!("the output {name:?} has no dimensions"))),
     };
     for alone in alone {
         match alone.shape.dims().split_first() {
             Some((1, alone)) if first == 2 && alone == row_dims => {}
             Some((1, _)) if first == 2 => {
-                return Err(format!("the shape of the output {name:?} depends on the row's neighbours"));
+                return Err(RowDependence::Sample(format!(
+                    "the shape of the output {name:?} depends on the row's neighbours"
+                )));
             }
             _ => {
                 let one = alone.shape.dims();
                 let two = together.shape.dims();
-                return Err(format!(
+                return Err(RowDependence::Sample(format!(
                     "the first dimension of the output {name:?} does not follow the inputs': {one:?} for one row, \
                      {two:?} for two"
-                ));
+                )));
             }
         }
     }
     if together.datatype == Datatype::Bytes {
         let joined = [&alone[0].bytes[..], &alone[1].bytes[..]].concat();
-        return if joined == together.bytes { Ok(()) } else { Err(dependence_message(name, None)) };
+        return if joined == together.bytes {
+            Ok(())
+        } else {
+            Err(RowDependence::Sample(dependence_message(name, None)))
+        };
     }
     let (one, two) = together.bytes.split_at(together.bytes.len() / 2);
     match relative_difference(together.datatype, &alone[0].bytes, one).max(relative_difference(
@@ -135,7 +141,7 @@ pub(super) fn check_independent(alone: [&Tensor; 2], together: &Tensor) -> Resul
         two,
     )) {
         difference if difference <= tolerance(together.datatype) => Ok(()),
-        difference => Err(dependence_message(name, Some(difference))),
+        difference => Err(RowDependence::Sample(dependence_message(name, Some(difference)))),
     }
 }
 
@@ -261,7 +267,7 @@ mod tests {
         assert_eq!(check_independent(alone, &near), Ok(()));
         let far = floats(&[2, 2], &[3.0, 100.0, f32::NAN, f32::INFINITY]);
         assert_eq!(
-            check_independent(alone, &far).unwrap_err(),
+            check_independent(alone, &far).unwrap_err().to_string(),
             "a row's output \"y\" depends on its neighbours, by 2.00 %"
         );
         let gone = floats(&[2, 2], &[1.0, f32::NAN, f32::NAN, f32::INFINITY]);
@@ -275,6 +281,7 @@ mod tests {
         assert!(
             check_independent(alone, &ints(&[2], &[1_000_001, 2]))
                 .unwrap_err()
+                .to_string()
                 .contains("depends on its neighbours")
         );
         assert!(
@@ -287,10 +294,15 @@ mod tests {
     fn an_output_without_a_batch_dimension_is_reported_with_its_shapes() {
         let alone = [&ints(&[1, 3], &[0; 3]), &ints(&[1, 3], &[0; 3])];
         let message = check_independent(alone, &ints(&[1, 3], &[0; 3])).unwrap_err();
-        assert!(message.contains("[1, 3] for one row, [1, 3] for two"), "{message}");
+        assert!(message.to_string().contains("[1, 3] for one row, [1, 3] for two"), "{message}");
         assert!(
-            check_independent(alone, &ints(&[2, 2], &[0; 4])).unwrap_err().contains("shape of the output")
+            check_independent(alone, &ints(&[2, 2], &[0; 4]))
+                .unwrap_err()
+                .to_string()
+                .contains("shape of the output")
         );
-        assert!(check_independent(alone, &ints(&[], &[0])).unwrap_err().contains("no dimensions"));
+        assert!(
+            check_independent(alone, &ints(&[], &[0])).unwrap_err().to_string().contains("no dimensions")
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{io::Write as _, process::Stdio};
 
+use lineside_node_repository::LoadError;
 use tracing::debug;
 
 use super::{LINE_BYTES_MAX, ValidationConfig, ValidationReport, ValidationRequest, messages};
@@ -14,16 +15,20 @@ use crate::subprocess::{OutputLimit, Subprocess, hear, last_words, listen};
 pub(super) fn run(
     config: &ValidationConfig,
     request: &ValidationRequest,
-) -> Result<ValidationReport, String> {
-    let not_run = |error: std::io::Error| messages::not_run(&error.to_string());
-    let mut line = serde_json::to_vec(request).map_err(|error| messages::not_run(&error.to_string()))?;
+) -> Result<ValidationReport, LoadError> {
+    let not_run = |error: std::io::Error| LoadError::Validation(messages::not_run(&error.to_string()));
+    let mut line = serde_json::to_vec(request)
+        .map_err(|error| LoadError::Validation(messages::not_run(&error.to_string())))?;
     line.push(b'\n');
     if line.len() > LINE_BYTES_MAX {
-        return Err(messages::not_run("its paths are too long"));
+        return Err(LoadError::Validation(messages::not_run("its paths are too long")));
     }
     let process = Subprocess::start(&config.program, &config.arguments, Stdio::piped(), Stdio::piped());
     let mut process = process.map_err(|error| {
-        messages::not_run(&format!("the program {} cannot be started: {error}", config.program.display()))
+        LoadError::Validation(messages::not_run(&format!(
+            "the program {} cannot be started: {error}",
+            config.program.display()
+        )))
     })?;
     let stdout = process.0.stdout.take().map(|output| listen(output, OutputLimit::First(LINE_BYTES_MAX)));
     let stdout = stdout.transpose().map_err(not_run)?;
@@ -38,11 +43,18 @@ pub(super) fn run(
     if !log.is_empty() {
         debug!(said = log, "a trial");
     }
-    let Some(status) = status else { return Err(messages::timed_out(config.time_max)) };
+    let Some(status) = status else {
+        return Err(LoadError::Validation(messages::timed_out(config.time_max)));
+    };
     // Libraries may also write to stdout, before and after the report.
     let report = stdout.lines().rev().find_map(|line| serde_json::from_str(line).ok());
     match report {
         Some(report) if status.success() => Ok(report),
-        _ => Err(messages::abnormal_exit(status, &last_words(&log), config.memory_max, config.time_max)),
+        _ => Err(LoadError::Validation(messages::abnormal_exit(
+            status,
+            &last_words(&log),
+            config.memory_max,
+            config.time_max,
+        ))),
     }
 }

@@ -7,8 +7,7 @@
 use std::ops::{Not, Range};
 
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::Tensor;
-use lineside_wire::score_report::ScoreReport;
+use lineside_wire::{Tensor, score_report::ScoreReport};
 use serde::Serialize;
 
 use super::{Classifier, Classify, ClassifyRequest};
@@ -128,7 +127,12 @@ impl EntityHead {
 
 impl Windows {
     /// Adds the windows of the next text. Returns whether it was truncated.
-    fn add(&mut self, text: &str, tokenizer: &TextTokenizer, stride: Option<usize>) -> Result<bool, String> {
+    fn add(
+        &mut self,
+        text: &str,
+        tokenizer: &TextTokenizer,
+        stride: Option<usize>,
+    ) -> Result<bool, TaskError> {
         let (ids, spans) = tokenizer.spans(text)?;
         let room = tokenizer.room(false);
         // Windows cover the text whole, so the side only matters without them.
@@ -139,7 +143,9 @@ impl Windows {
         let (kept_ids, spans) = (truncated(&ids, kept, side), truncated(&spans, kept, side));
         for range in ranges(kept_ids.len(), room, stride.unwrap_or(0)) {
             if self.sequences.len() == WINDOWS_MAX {
-                return Err(format!("the request needs more than {WINDOWS_MAX} windows: send fewer texts"));
+                return Err(TaskError::Sent(format!(
+                    "the request needs more than {WINDOWS_MAX} windows: send fewer texts"
+                )));
             }
             self.sequences.push(tokenizer.sequence(&kept_ids[range.clone()], None, side)?.0);
             self.spans.push((self.texts, spans[range].to_vec()));

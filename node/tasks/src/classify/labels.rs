@@ -3,8 +3,7 @@
 use std::ops::Not;
 
 use lineside_node_repository::{scan::FinalActivation, settings::SettingError};
-use lineside_wire::score_report::ScoreReport;
-use lineside_wire::{TaskOutput, Tensor};
+use lineside_wire::{TaskOutput, Tensor, score_report::ScoreReport};
 use serde::Serialize;
 
 use super::{Classifier, Classify, ClassifyRequest, verdict::Judge};
@@ -49,7 +48,7 @@ impl LabelHead {
         graph: Option<FinalActivation>,
     ) -> Result<Self, SettingError> {
         let scoring = Scoring::new(settings.activation.unwrap_or(Activation::Softmax), graph)
-            .map_err(|reason| SettingError::new("classify.activation", reason))?;
+            .map_err(|reason| SettingError::new("classify.activation", reason.to_string()))?;
         let activation = scoring.activation;
         let judge =
             settings.verdict.as_ref().map(|verdict| Judge::new(verdict, labels, activation)).transpose()?;

@@ -1,7 +1,7 @@
 //! The steps after pooling: Dense layers of Sentence Transformers, whose weights are not in the graph.
 
 use lineside_node_repository::{
-    clipped,
+    LoadError, clipped,
     settings::{Folder, SettingError},
 };
 use lineside_wire::{Datatype, Tensor};
@@ -10,7 +10,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::pooling::normalize;
-use crate::{model_config::read_json, numbers::floats, scores::sigmoid, text::files::NAME_CHARS_MAX};
+use crate::{
+    error::TaskError, model_config::read_json, numbers::floats, scores::sigmoid, text::files::NAME_CHARS_MAX,
+};
 
 const KEY: &str = "embed.steps";
 
@@ -84,11 +86,11 @@ impl Step {
 
     /// # Errors
     /// The vector does not have the width that the layer takes.
-    pub(super) fn apply(&self, vector: &mut Vec<f32>) -> Result<(), String> {
+    pub(super) fn apply(&self, vector: &mut Vec<f32>) -> Result<(), TaskError> {
         match self {
             Self::Normalize => normalize(vector),
             Self::Dense(dense) => {
-                dense.check(vector.len())?;
+                dense.check(vector.len()).map_err(|error| TaskError::Outputs(error.to_string()))?;
                 let output = |(row, bias): (&[f32], &f32)| {
                     (dense.activation)(row.iter().zip(&*vector).map(|(a, b)| a * b).sum::<f32>() + bias)
                 };
@@ -110,14 +112,15 @@ impl Dense {
         let wrong = |file: &str, reason: String| SettingError::new(KEY, format!("{file}: {reason}"));
         let config: DenseConfig =
             read_json(folder, &config_file, KEY)?.ok_or_else(|| missing(&config_file))?;
-        let activation = config.activation().map_err(|reason| wrong(&config_file, reason))?;
+        let activation = config.activation().map_err(|reason| wrong(&config_file, reason.to_string()))?;
         let file = folder.find_bytes(&weights_file, WEIGHTS_BYTES_MAX);
-        let file =
-            file.map_err(|reason| SettingError::new(KEY, reason))?.ok_or_else(|| missing(&weights_file))?;
+        let file = file
+            .map_err(|reason| SettingError::new(KEY, reason.to_string()))?
+            .ok_or_else(|| missing(&weights_file))?;
         let tensors =
             SafeTensors::deserialize(&file).map_err(|error| wrong(&weights_file, error.to_string()))?;
         let read = |name, shape: &[usize]| {
-            values(&tensors, name, shape).map_err(|reason| wrong(&weights_file, reason))
+            values(&tensors, name, shape).map_err(|reason| wrong(&weights_file, reason.to_string()))
         };
         let weights = read("linear.weight", &[config.out_features, config.in_features])?;
         let bias = match config.bias {
@@ -127,25 +130,28 @@ impl Dense {
         Ok(Self { inputs: config.in_features, weights, bias, activation })
     }
 
-    fn check(&self, width: usize) -> Result<(), String> {
+    fn check(&self, width: usize) -> Result<(), LoadError> {
         if width == self.inputs {
             Ok(())
         } else {
-            Err(format!("the Dense layer takes vectors of {} elements, but gets {width}", self.inputs))
+            Err(LoadError::Settings(format!(
+                "the Dense layer takes vectors of {} elements, but gets {width}",
+                self.inputs
+            )))
         }
     }
 }
 
 impl DenseConfig {
     /// Also rejects the options that are not implemented.
-    fn activation(&self) -> Result<fn(f32) -> f32, String> {
+    fn activation(&self) -> Result<fn(f32) -> f32, LoadError> {
         let unsupported = |name: &str| {
             let remedy = "export the model with optimum-cli, which puts the layer into the graph";
             format!("{} is not supported: {remedy}", clipped(name, NAME_CHARS_MAX))
         };
         let is_default = |value: &Value| value.is_null() || *value == false || value == "sentence_embedding";
         if let Some((key, _)) = self.rest.iter().find(|(_, value)| !is_default(value)) {
-            return Err(unsupported(key));
+            return Err(LoadError::Settings(unsupported(key)));
         }
         let path = self.activation_function.as_deref().unwrap_or("torch.nn.Tanh");
         match path.strip_prefix("torch.").and_then(|path| path.rsplit('.').next()) {
@@ -154,26 +160,29 @@ impl DenseConfig {
             Some("ReLU") => Ok(|value| value.max(0.0)),
             Some("Sigmoid") => Ok(sigmoid),
             Some("SiLU") => Ok(|value| value * sigmoid(value)),
-            _ => Err(unsupported(path)),
+            _ => Err(LoadError::Settings(unsupported(path))),
         }
     }
 }
 
 /// The elements of a tensor that must have this shape, and must not be empty.
-fn values(tensors: &SafeTensors<'_>, name: &str, shape: &[usize]) -> Result<Vec<f32>, String> {
-    let view = tensors.tensor(name).map_err(|error| error.to_string())?;
+fn values(tensors: &SafeTensors<'_>, name: &str, shape: &[usize]) -> Result<Vec<f32>, LoadError> {
+    let view = tensors.tensor(name).map_err(LoadError::settings)?;
     if view.shape() != shape || view.data().is_empty() {
-        return Err(format!("{name} has the shape {:?}, but the layer needs {shape:?}", view.shape()));
+        return Err(LoadError::Settings(format!(
+            "{name} has the shape {:?}, but the layer needs {shape:?}",
+            view.shape()
+        )));
     }
     let datatype = match view.dtype() {
         Dtype::F32 => Datatype::Fp32,
         Dtype::F16 => Datatype::Fp16,
         Dtype::BF16 => Datatype::Bf16,
         Dtype::F64 => Datatype::Fp64,
-        other => return Err(format!("{name} is {other:?}, which is not supported")),
+        other => return Err(LoadError::Settings(format!("{name} is {other:?}, which is not supported"))),
     };
     let dims: Vec<u64> = shape.iter().map(|dim| *dim as u64).collect();
     let tensor =
-        Tensor::new(name, datatype, dims, view.data().to_vec().into()).map_err(|error| error.to_string())?;
+        Tensor::new(name, datatype, dims, view.data().to_vec().into()).map_err(LoadError::settings)?;
     Ok(floats(&tensor).unwrap_or_default())
 }

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use lineside_node_repository::{clipped, settings::SettingError};
 
 use super::Embed;
-use crate::text::{files::NAME_CHARS_MAX, tokenizer::TextTokenizer};
+use crate::{
+    error::TaskError,
+    text::{files::NAME_CHARS_MAX, tokenizer::TextTokenizer},
+};
 
 /// The names that every model accepts, each with the prompts that stand for it, in the order of preference.
 const ROLES: [(&str, &[&str]); 2] = [("query", &["query"]), ("document", &["document", "passage", "corpus"])];
@@ -41,7 +44,7 @@ impl Prompts {
             let is_skipped = settings.include_prompt == Some(false) && !prompt.is_empty();
             let skipped_tokens = if is_skipped { tokenizer.prompt_length(&text) } else { Ok(0) };
             let skipped_tokens =
-                skipped_tokens.map_err(|reason| SettingError::new("embed.prompts", reason))?;
+                skipped_tokens.map_err(|reason| SettingError::new("embed.prompts", reason.to_string()))?;
             named.insert(name.clone(), Prompt { text: text.into(), skipped_tokens });
         }
         for (role, names) in ROLES {
@@ -51,7 +54,8 @@ impl Prompts {
         let mut prompts = Self { named, default: plain.clone(), plain };
         if let Some(name) = settings.default_prompt.as_deref().filter(|name| !name.is_empty()) {
             let default = prompts.choose(Some(name), false);
-            prompts.default = default.map_err(|reason| SettingError::new("embed.default_prompt", reason))?;
+            prompts.default =
+                default.map_err(|reason| SettingError::new("embed.default_prompt", reason.to_string()))?;
         }
         Ok(prompts)
     }
@@ -60,22 +64,22 @@ impl Prompts {
     ///
     /// # Errors
     /// There is none of this name, or it would have to be prepended to token ids.
-    pub(super) fn choose(&self, name: Option<&str>, has_token_ids: bool) -> Result<Prompt, String> {
+    pub(super) fn choose(&self, name: Option<&str>, has_token_ids: bool) -> Result<Prompt, TaskError> {
         let Some(name) = name else {
             return Ok(if has_token_ids { Prompt::default() } else { self.default.clone() });
         };
         match self.named.get(name) {
-            Some(prompt) if has_token_ids && prompt.text != self.plain.text => {
-                Err(format!("the prompt {name:?} cannot be prepended to token ids: send the text itself"))
-            }
+            Some(prompt) if has_token_ids && prompt.text != self.plain.text => Err(TaskError::Sent(format!(
+                "the prompt {name:?} cannot be prepended to token ids: send the text itself"
+            ))),
             Some(prompt) => Ok(prompt.clone()),
             None => {
                 let names: Vec<_> = self.named.keys().take(NAMES_MAX).map(String::as_str).collect();
-                Err(format!(
+                Err(TaskError::Sent(format!(
                     "there is no prompt {:?}; the model has {}",
                     clipped(name, NAME_CHARS_MAX),
                     names.join(", ")
-                ))
+                )))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Compares a pipeline's prediction with a known one. Pure.
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use lineside_wire::{Task, Tensor, bytes_elements};
 use serde_json::Value;
 
@@ -24,13 +24,18 @@ pub(super) fn expected(output: &str, data: &Value) -> Option<Value> {
 }
 
 /// Checks that the answer has every field of the known prediction. Lists must have the same length.
-pub(super) fn compare(expected: &Value, answer: &Tensor, tolerance: f32) -> Result<(), String> {
+pub(super) fn compare(expected: &Value, answer: &Tensor, tolerance: f32) -> Result<(), LoadError> {
     let elements = bytes_elements(&answer.bytes, 1).unwrap_or_default();
     let given: Option<Value> = elements.first().and_then(|json| serde_json::from_slice(json).ok());
-    contains(&given.ok_or("is not one JSON document")?, expected, "", f64::from(tolerance))
+    contains(
+        &given.ok_or_else(|| LoadError::Validation("is not one JSON document".to_owned()))?,
+        expected,
+        "",
+        f64::from(tolerance),
+    )
 }
 
-fn contains(given: &Value, expected: &Value, path: &str, tolerance: f64) -> Result<(), String> {
+fn contains(given: &Value, expected: &Value, path: &str, tolerance: f64) -> Result<(), LoadError> {
     let is_same = match (given, expected) {
         (Value::Object(_), Value::Object(fields)) => {
             let field = |(key, value): (&String, _)| {
@@ -39,11 +44,11 @@ fn contains(given: &Value, expected: &Value, path: &str, tolerance: f64) -> Resu
             return fields.iter().try_for_each(field);
         }
         (Value::Array(given), Value::Array(expected)) if given.len() != expected.len() => {
-            return Err(format!(
+            return Err(LoadError::Validation(format!(
                 "has {} elements at {path}, and should have {}",
                 given.len(),
                 expected.len()
-            ));
+            )));
         }
         (Value::Array(given), Value::Array(expected)) => {
             let mut pairs = given.iter().zip(expected).enumerate();
@@ -60,6 +65,10 @@ fn contains(given: &Value, expected: &Value, path: &str, tolerance: f64) -> Resu
     if is_same {
         Ok(())
     } else {
-        Err(format!("has {} at {path}, and should have {}", shown(given), shown(expected)))
+        Err(LoadError::Validation(format!(
+            "has {} at {path}, and should have {}",
+            shown(given),
+            shown(expected)
+        )))
     }
 }

@@ -10,6 +10,7 @@ use lineside_wire::{
 
 use super::{Options, Output, image::encode_gray_png, settings::Predict, verdict::Judge};
 use crate::{
+    error::TaskError,
     fitting::{ModelContext, position},
     scores::is_probability,
 };
@@ -75,36 +76,40 @@ impl AnomalyDetector {
 
     /// # Errors
     /// The outputs are implausible.
-    pub(super) fn decode(&self, outputs: &[Output], options: Options) -> Result<Prediction<f32>, String> {
+    pub(super) fn decode(&self, outputs: &[Output], options: Options) -> Result<Prediction<f32>, TaskError> {
         let [score] = outputs[0].values[..] else {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "its anomaly score has the shape {:?}: one number is needed",
                 outputs[0].dims
-            ));
+            )));
         };
         if !score.is_finite() {
-            return Err(format!("its anomaly score is {score}, which is not a number"));
+            return Err(TaskError::Outputs(format!("its anomaly score is {score}, which is not a number")));
         }
         if self.expects_probability && !is_probability(score) {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "its anomaly score is {score}, outside 0 to 1: export the model with normalisation, or set \
                  activation = \"none\" and a threshold"
-            ));
+            )));
         }
         let fails = self.threshold < score;
         let decision = self.decision.and_then(|at| outputs[at].values.first()).map(|value| *value != 0.0);
         if decision == Some(!fails) && THRESHOLD_TOLERANCE < (score - self.threshold).abs() {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "its own decision for the score {score} contradicts the threshold {}: set threshold in [predict] to \
                  the one that it was exported with",
                 self.threshold
-            ));
+            )));
         }
         let threshold = options.threshold.unwrap_or(self.threshold);
         let heatmap = self.heatmap.filter(|_| options.heatmap).map(|at| {
             let map = &outputs[at];
-            let shape =
-                || format!("its heat map has the shape {:?}: [1, 1, height, width] is needed", map.dims);
+            let shape = || {
+                TaskError::Outputs(format!(
+                    "its heat map has the shape {:?}: [1, 1, height, width] is needed",
+                    map.dims
+                ))
+            };
             let [width, height] = self.heatmap_size(outputs).ok_or_else(shape)?;
             let gray: Vec<u8> = map.values.iter().map(|score| gray_level(*score, self.threshold)).collect();
             encode_gray_png([width, height], &gray).map(|png| Heatmap {
@@ -151,7 +156,7 @@ mod tests {
         verdict::VerdictSettings,
     };
 
-    fn decoded(score: f32, decision: f32, options: Options) -> Result<Prediction<f32>, String> {
+    fn decoded(score: f32, decision: f32, options: Options) -> Result<Prediction<f32>, TaskError> {
         let judge = Judge::new(&VerdictSettings::default(), &[], THRESHOLD).unwrap();
         let detector = AnomalyDetector {
             threshold: THRESHOLD,

@@ -3,7 +3,10 @@
 use std::cmp::Ordering;
 
 use super::{Output, slots::Slots};
-use crate::scores::{best_first, is_probability, top};
+use crate::{
+    error::TaskError,
+    scores::{best_first, is_probability, top},
+};
 
 /// Largest index of a label: up to here, an FP32 counts without gaps.
 const LABEL_MAX: f32 = 16_777_216.0;
@@ -29,11 +32,11 @@ pub(crate) struct DetectedBox {
 impl DetectedBox {
     /// # Errors
     /// A value is not finite.
-    pub(super) fn new(row: usize, index: usize, score: f32, corners: [f32; 4]) -> Result<Self, String> {
+    pub(super) fn new(row: usize, index: usize, score: f32, corners: [f32; 4]) -> Result<Self, TaskError> {
         if score.is_finite() && corners.iter().all(|corner| corner.is_finite()) {
             Ok(Self { index, score, corners, row })
         } else {
-            Err("it holds a box that is not a number".to_owned())
+            Err(TaskError::Outputs("it holds a box that is not a number".to_owned()))
         }
     }
 
@@ -67,15 +70,15 @@ pub(super) struct ScoreFilter {
 impl ScoreFilter {
     /// # Errors
     /// The score is implausible, so the output is not what the settings say.
-    pub(super) fn keeps(self, score: f32) -> Result<bool, String> {
+    pub(super) fn keeps(self, score: f32) -> Result<bool, TaskError> {
         if score.is_nan() {
-            return Err("it holds a score that is not a number".to_owned());
+            return Err(TaskError::Outputs("it holds a score that is not a number".to_owned()));
         }
         if self.expects_probabilities && !is_probability(score) && score != PADDING {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "it holds the score {score}, outside 0 to 1: `boxes` names another detector's format \
                  (docs/guides/detection.md); if the scores are not probabilities, set activation = \"none\""
-            ));
+            )));
         }
         Ok(self.threshold <= score)
     }
@@ -97,9 +100,12 @@ pub(super) fn corners(
     classes: Option<&Output>,
     slots: Slots,
     filter: ScoreFilter,
-) -> Result<Vec<DetectedBox>, String> {
+) -> Result<Vec<DetectedBox>, TaskError> {
     let [count, 4] = *boxes.dims(2) else {
-        return Err(format!("the boxes have the shape {:?}: expected [n, 4]", boxes.dims));
+        return Err(TaskError::Outputs(format!(
+            "the boxes have the shape {:?}: expected [n, 4]",
+            boxes.dims
+        )));
     };
     let count = count as usize;
     let each = scores.values.len().checked_div(count).unwrap_or(1);
@@ -108,12 +114,12 @@ pub(super) fn corners(
     let fits = each * count == scores.values.len() && (each == 1 || (classes.is_none() && is_by_box));
     let classes_fit = classes.is_none_or(|classes| classes.values.len() == count);
     if each == 0 || !fits || !classes_fit {
-        return Err(format!(
+        return Err(TaskError::Outputs(format!(
             "there are {count} boxes, but the scores have the shape {:?} and the labels {:?}: export scores \
              [n, labels], or scores [n] and labels [n]",
             scores.dims,
             classes.map(|classes| &classes.dims)
-        ));
+        )));
     }
     let mut found = Vec::new();
     for (of, corners) in boxes.values.as_chunks::<4>().0.iter().enumerate() {
@@ -137,11 +143,11 @@ pub(super) fn is_padding(score: f32, class: f32) -> bool {
 }
 
 /// The best of a box's scores, and its place.
-pub(super) fn best(scores: impl Iterator<Item = f32>) -> Result<(usize, f32), String> {
+pub(super) fn best(scores: impl Iterator<Item = f32>) -> Result<(usize, f32), TaskError> {
     let mut best = (0, f32::NEG_INFINITY);
     for (index, score) in scores.enumerate() {
         if score.is_nan() {
-            return Err("it holds a score that is not a number".to_owned());
+            return Err(TaskError::Outputs("it holds a score that is not a number".to_owned()));
         }
         if best.1 < score {
             best = (index, score);
@@ -151,15 +157,15 @@ pub(super) fn best(scores: impl Iterator<Item = f32>) -> Result<(usize, f32), St
 }
 
 /// The index of a label, of so many; 0 where nobody says how many there are.
-pub(super) fn label_index(class: f32, labels: usize) -> Result<usize, String> {
+pub(super) fn label_index(class: f32, labels: usize) -> Result<usize, TaskError> {
     if !(0.0..=LABEL_MAX).contains(&class) || LABEL_TOLERANCE < (class - class.round()).abs() {
-        return Err(format!("it holds the invalid label index {class}"));
+        return Err(TaskError::Outputs(format!("it holds the invalid label index {class}")));
     }
     match class.round() as usize {
         index if labels == 0 || index < labels => Ok(index),
-        index => Err(format!(
+        index => Err(TaskError::Outputs(format!(
             "it holds the label {index}, but there are {labels} labels: they belong to another model"
-        )),
+        ))),
     }
 }
 
@@ -222,10 +228,22 @@ mod tests {
         );
         assert!(corners(boxes, each, Some(classes), slots, half).is_err());
         let transposed = &Output::of(&[1, 3, 2], &each.values);
-        assert!(corners(boxes, transposed, None, slots, half).unwrap_err().contains("[n, labels]"));
+        assert!(
+            corners(boxes, transposed, None, slots, half).unwrap_err().to_string().contains("[n, labels]")
+        );
         let strange = &Output::of(&[2], &[-1.0, f32::NAN]);
-        assert!(corners(boxes, scores, Some(strange), slots, half).unwrap_err().contains("label index -1"));
-        assert!(corners(boxes, scores, Some(scores), slots, half).unwrap_err().contains("label index 0.3"));
+        assert!(
+            corners(boxes, scores, Some(strange), slots, half)
+                .unwrap_err()
+                .to_string()
+                .contains("label index -1")
+        );
+        assert!(
+            corners(boxes, scores, Some(scores), slots, half)
+                .unwrap_err()
+                .to_string()
+                .contains("label index 0.3")
+        );
         assert!(corners(scores, scores, None, slots, half).is_err());
         let nothing = &Output::of(&[0], &[]);
         assert_eq!(corners(&Output::of(&[0, 4], &[]), nothing, Some(nothing), slots, half), Ok(vec![]));

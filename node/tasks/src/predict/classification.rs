@@ -1,14 +1,15 @@
 //! A score for each label. Pure.
 
 use lineside_node_repository::{scan::FinalActivation, settings::SettingError};
-use lineside_wire::score_report::ScoreReport;
 use lineside_wire::{
     TaskOutput, TensorSpec,
     prediction::{Label, Prediction},
+    score_report::ScoreReport,
 };
 
 use super::{Options, Output, settings::Predict, verdict::Judge};
 use crate::{
+    error::TaskError,
     report::confidence,
     scores::{Activation, Scoring, best_first, is_probability, top},
 };
@@ -42,7 +43,7 @@ impl Classifier {
         let activation = settings.activation.or(by_flag);
         let key = if settings.softmax == Some(true) { "predict.softmax" } else { "predict.activation" };
         let scoring = Scoring::new(activation.unwrap_or(Activation::None), graph)
-            .map_err(|reason| SettingError::new(key, reason))?;
+            .map_err(|reason| SettingError::new(key, reason.to_string()))?;
         let is_sigmoid = scoring.activation == Activation::Sigmoid;
         if !is_sigmoid && settings.verdict.as_ref().is_some_and(|verdict| verdict.ok.is_empty()) {
             return Err(SettingError::new(
@@ -77,12 +78,12 @@ impl Classifier {
                 format!("there are {} labels, but the output {name:?} has {count} scores", labels.len());
             return Err(SettingError::new(key, reason));
         }
-        classifier.check_count(count).map_err(|reason| SettingError::new(key, reason))?;
+        classifier.check_count(count).map_err(|reason| SettingError::new(key, reason.to_string()))?;
         Ok(classifier)
     }
 
     /// Rejects settings under which a single score could never fail a part.
-    fn check_count(&self, count: usize) -> Result<(), String> {
+    fn check_count(&self, count: usize) -> Result<(), TaskError> {
         let has_no_limit = self.judge.as_ref().is_some_and(|judge| judge.score_min == f32::NEG_INFINITY);
         let reason = match count {
             0 => "the model gives no scores",
@@ -95,7 +96,7 @@ impl Classifier {
             }
             _ => return Ok(()),
         };
-        Err(reason.to_owned())
+        Err(TaskError::Outputs(reason.to_owned()))
     }
 
     /// Completes the description of its labels.
@@ -144,22 +145,29 @@ impl Classifier {
         output: &Output,
         labels: &[String],
         options: Options,
-    ) -> Result<Prediction<f32>, String> {
+    ) -> Result<Prediction<f32>, TaskError> {
         if output.dims.iter().filter(|dim| **dim > 1).count() > 1 {
-            return Err(format!("its output {}", not_scores(&output.dims)));
+            return Err(TaskError::Outputs(format!("its output {}", not_scores(&output.dims))));
         }
         let mut scores = output.values.clone();
         if !labels.is_empty() && labels.len() != scores.len() {
-            return Err(format!("it gave {} scores for {} labels", scores.len(), labels.len()));
+            return Err(TaskError::Outputs(format!(
+                "it gave {} scores for {} labels",
+                scores.len(),
+                labels.len()
+            )));
         }
         self.check_count(scores.len())?;
         self.scoring.apply(&mut scores);
         if let Some(at) = scores.iter().position(|score| !score.is_finite()) {
-            return Err(format!("its score {at} is {}, which is not a number", scores[at]));
+            return Err(TaskError::Outputs(format!(
+                "its score {at} is {}, which is not a number",
+                scores[at]
+            )));
         }
         let min_score = self.judge.as_ref().map(|judge| judge.score_min);
         if let Some(reason) = self.logits_mismatch(min_score, &scores) {
-            return Err(reason);
+            return Err(TaskError::Outputs(reason));
         }
         let count = options.top_k.unwrap_or(self.top_k).max(1) as usize;
         let best = top(&scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
@@ -300,7 +308,12 @@ mod tests {
         let settings = "verdict = { ok = ['good'], min_score = 0.9 }";
         let logits = Output::of(&[1, 2], &[12.0, 3.0]);
         let raw = classifier(settings, &[1, 2], &labels(2)).unwrap();
-        assert!(raw.decode(&logits, &labels(2), Options::default()).unwrap_err().contains("set activation"));
+        assert!(
+            raw.decode(&logits, &labels(2), Options::default())
+                .unwrap_err()
+                .to_string()
+                .contains("set activation")
+        );
         assert_eq!(verdict(settings, &[0.95, 0.05]), "OK");
         assert_eq!(verdict(&format!("activation = 'none'\n{settings}"), &[12.0, 3.0]), "OK");
     }

@@ -10,6 +10,7 @@ use tiff::{
 };
 
 use super::depth::Stated;
+use crate::error::TaskError;
 
 /// Most parts of a file (segments of a JPEG, chunks of a PNG): the smallest that are in use, of 4 KB, make 16,000 of 64
 /// MiB. Each costs the decoder more than its few bytes cost their sender.
@@ -42,7 +43,7 @@ pub(super) struct Container {
 ///
 /// # Errors
 /// It has more chunks than any file has.
-pub(super) fn png(mut rest: &[u8]) -> Result<Container, String> {
+pub(super) fn png(mut rest: &[u8]) -> Result<Container, TaskError> {
     let mut container = Container::default();
     for _ in 0..PARTS_MAX {
         let Some((length, after)) = rest.split_first_chunk() else { return Ok(container) };
@@ -65,26 +66,26 @@ pub(super) fn png(mut rest: &[u8]) -> Result<Container, String> {
             None => return Ok(container),
         }
     }
-    Err(too_many_parts("PNG", "chunks"))
+    Err(TaskError::Sent(too_many_parts("PNG", "chunks")))
 }
 
 /// Reads the directories of a TIFF file, of which the decoder has accepted the first.
 ///
 /// # Errors
 /// The decoder would misread that one.
-pub(super) fn tiff(file: &[u8]) -> Result<Container, String> {
-    let broken = |error: TiffError| format!("the TIFF file is broken: {error}");
+pub(super) fn tiff(file: &[u8]) -> Result<Container, TaskError> {
+    let broken = |error: TiffError| TaskError::Sent(format!("the TIFF file is broken: {error}"));
     let mut decoder = Decoder::new(Cursor::new(file)).map_err(broken)?;
     let has_further_image = !is_one_page(&mut decoder).unwrap_or(false);
     let colour = decoder.colortype().map_err(broken)?;
     let tags = &mut decoder.image_ifd();
     // The decoder would fill in lost data.
     if number(tags, Tag::Compression) == Some(JPEG) {
-        return Err(unsupported("TIFF", "it has JPEG compression"));
+        return Err(TaskError::Sent(unsupported("TIFF", "it has JPEG compression")));
     }
     // Without this tag they are integers, which the decoder would take for floats.
     if colour.bit_depth() == 32 && number(tags, Tag::SampleFormat).is_none() {
-        return Err(unsupported("TIFF", "its samples are 32-bit integers"));
+        return Err(TaskError::Sent(unsupported("TIFF", "its samples are 32-bit integers")));
     }
     // The decoder trims the padding of the bottom tiles only in the first plane, and panics in the last.
     if number(tags, Tag::PlanarConfiguration) == Some(PLANAR)
@@ -92,7 +93,10 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, String> {
         && let Some((height, tile)) = number(tags, Tag::ImageLength).zip(number(tags, Tag::TileLength))
         && !height.is_multiple_of(tile)
     {
-        return Err(unsupported("TIFF", "it has both tiles and a separate plane for each channel"));
+        return Err(TaskError::Sent(unsupported(
+            "TIFF",
+            "it has both tiles and a separate plane for each channel",
+        )));
     }
     let channels = if matches!(colour, ColorType::RGB(_)) { 3 } else { 4 };
     let largest = number(tags, Tag::MaxSampleValue).and_then(|value| u16::try_from(value).ok());
@@ -107,14 +111,16 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, String> {
 ///
 /// # Errors
 /// It has that tag, and its strips or tiles cannot be found.
-pub(super) fn with_usual_fill_order(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+pub(super) fn with_usual_fill_order(file: &[u8]) -> Result<Cow<'_, [u8]>, TaskError> {
     // The decoder has its own words for a broken file.
     let Ok(mut decoder) = Decoder::new(Cursor::new(file)) else { return Ok(file.into()) };
     let tags = &mut decoder.image_ifd();
     if number(tags, Tag::FillOrder) != Some(LOWEST_BIT_FIRST) {
         return Ok(file.into());
     }
-    let broken = || "the TIFF file is broken: its strips or tiles overlap, or lie outside it".to_owned();
+    let broken = || {
+        TaskError::Sent("the TIFF file is broken: its strips or tiles overlap, or lie outside it".to_owned())
+    };
     let mut list = |either: [Tag; 2]| {
         either.into_iter().find_map(|tag| tags.find_tag_unsigned_vec::<usize>(tag).ok()?)
     };

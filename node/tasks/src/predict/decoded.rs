@@ -17,6 +17,7 @@ use super::{
     resample::resample,
     settings::{Channels, Filter, Layout, Resize},
 };
+use crate::error::TaskError;
 
 /// Ends the file of a region whose frame was in no doubt: a dark region of a lit frame is no failed light. Decoders ignore
 /// what follows an image.
@@ -42,7 +43,7 @@ impl DecodedImage {
     /// # Errors
     /// Why the file is no usable image, for its sender.
     #[expect(clippy::needless_pass_by_value, reason = "the file is either kept, or freed once it is decoded")]
-    pub fn decode(file: Bytes) -> Result<Self, String> {
+    pub fn decode(file: Bytes) -> Result<Self, TaskError> {
         let Content { raster, deep, omission } = read(&file)?;
         let Raster { width, height, format, bytes, is_bottom_up, .. } = raster;
         let rows = match bytes {
@@ -57,7 +58,7 @@ impl DecodedImage {
     ///
     /// # Errors
     /// Its values would be clipped.
-    pub fn at_depth(&self, bit_depth: Option<u8>) -> Result<Self, String> {
+    pub fn at_depth(&self, bit_depth: Option<u8>) -> Result<Self, TaskError> {
         Ok(match self.deep.as_ref().zip(bit_depth) {
             Some((deep, bits)) => Self { rows: deep.reduced(bits)?.into(), deep: None, ..self.clone() },
             None => self.clone(),
@@ -123,13 +124,13 @@ impl DecodedImage {
     ///
     /// # Errors
     /// The region is empty, or leaves the image.
-    pub fn region_file(&self, region @ [left, top, right, bottom]: [u32; 4]) -> Result<Bytes, String> {
+    pub fn region_file(&self, region @ [left, top, right, bottom]: [u32; 4]) -> Result<Bytes, TaskError> {
         let [width, height] = self.size;
         // Not clipped: with another resolution, the region no longer shows what it was drawn for.
         if right <= left || bottom <= top || width < right || height < bottom {
-            return Err(format!(
+            return Err(TaskError::Sent(format!(
                 "the region {region:?} is not inside the image of {width} x {height} pixels"
-            ));
+            )));
         }
         let mut file = match &self.deep {
             None => bmp::encode(&self.crop(region, false)),
@@ -193,7 +194,7 @@ mod tests {
             let ours = load_from_memory(&image.region_file([2, 1, 7, 5]).unwrap()).unwrap();
             assert_eq!(ours.dimensions(), (5, 4));
             assert_eq!(ours.to_rgb8(), load_from_memory(&file).unwrap().crop_imm(2, 1, 5, 4).to_rgb8());
-            assert!(image.region_file([2, 1, 10, 5]).unwrap_err().contains("9 x 7 pixels"));
+            assert!(image.region_file([2, 1, 10, 5]).unwrap_err().to_string().contains("9 x 7 pixels"));
         }
     }
 

@@ -5,6 +5,8 @@
 
 use std::ops::RangeInclusive;
 
+use crate::error::TaskError;
+
 /// The values of `bit_depth`.
 pub const BIT_DEPTHS: RangeInclusive<u8> = 8..=16;
 
@@ -61,16 +63,16 @@ impl Deep {
     ///
     /// # Errors
     /// A sample would be clipped, which can hide a defect.
-    pub(super) fn reduced(&self, bits: u8) -> Result<Vec<u8>, String> {
+    pub(super) fn reduced(&self, bits: u8) -> Result<Vec<u8>, TaskError> {
         if bits >= 16 {
             return Ok(self.rounded());
         }
         let (largest, white) = (self.largest, (1_u16 << bits) - 1);
         if largest > white {
-            return Err(format!(
+            return Err(TaskError::Sent(format!(
                 "the image has values up to {largest}, and bit_depth = {bits} would clip them at {white}: check the \
                  camera's pixel format, or set bit_depth to its bits, for a taught model with `models teach --bit-depth`"
-            ));
+            )));
         }
         let shift = bits.saturating_sub(8);
         Ok(self.samples.iter().map(|sample| (sample >> shift) as u8).collect())
@@ -88,7 +90,10 @@ mod tests {
             assert_eq!((deep.reduced(bits), deep.bits_needed), (Ok(vec![0, 128, 255]), bits));
         }
         let error = Deep::new(vec![0, 4096], Stated::Nothing).reduced(12).unwrap_err();
-        assert!(error.contains("up to 4096, and bit_depth = 12 would clip them at 4095"), "{error}");
+        assert!(
+            error.to_string().contains("up to 4096, and bit_depth = 12 would clip them at 4095"),
+            "{error}"
+        );
     }
 
     #[test]

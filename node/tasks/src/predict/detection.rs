@@ -3,8 +3,7 @@
 mod entry;
 
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::score_report::ScoreReport;
-use lineside_wire::{TaskOutput, prediction::Prediction};
+use lineside_wire::{TaskOutput, prediction::Prediction, score_report::ScoreReport};
 
 use self::entry::{Shape, detection};
 use super::{
@@ -20,6 +19,7 @@ use super::{
     yolo::{ExpectedOutput, Rows},
 };
 use crate::{
+    error::TaskError,
     fitting::ModelContext,
     scores::{Activation, Scoring},
 };
@@ -137,7 +137,7 @@ impl Detector {
         labels: &[String],
         placement: &Placement,
         options: Options,
-    ) -> Result<Prediction<f32>, String> {
+    ) -> Result<Prediction<f32>, TaskError> {
         let listed_min = options.threshold.unwrap_or(self.threshold);
         let judged_min = self.judge.as_ref().map_or(self.threshold, |judge| judge.score_min);
         let is_ambiguous = self.is_ambiguous(outputs);
@@ -146,17 +146,17 @@ impl Detector {
         let mut found = self.candidates(outputs, placement.input(), listed_min.min(confident_min))?;
         if is_ambiguous && matches!(self.format, Format::Detr(_)) {
             if found.boxes.iter().any(|one| one.index == labels.len() && confident_min <= one.score) {
-                return Err(format!(
+                return Err(TaskError::Outputs(format!(
                     "it finds an object with its last score, which has no label: {SET_BACKGROUND}"
-                ));
+                )));
             }
             found.boxes.retain(|one| one.index < labels.len());
         }
         if let Some(inverted) = found.boxes.iter().find(|one| judged_min <= one.score && one.is_inverted()) {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "it holds the inverted box {:?}: `boxes` names another detector's format (docs/guides/detection.md)",
                 inverted.corners
-            ));
+            )));
         }
         // All boxes count: a list that ends after a hundred good ones would hide the defect behind them.
         let verdict = self.judge.as_ref().map(|judge| {
@@ -222,7 +222,7 @@ impl Detector {
         outputs: &'a [Output],
         input: [u32; 2],
         threshold: f32,
-    ) -> Result<Candidates<'a>, String> {
+    ) -> Result<Candidates<'a>, TaskError> {
         let filter = ScoreFilter { threshold, expects_probabilities: self.expects_probabilities };
         let (mut boxes, rows, prototypes) = match self.format {
             Format::Corners { is_y_first } => {
@@ -322,10 +322,10 @@ fn separate_outputs(
     }
     let scoring =
         Scoring::new(settings.activation.unwrap_or(Activation::Softmax), model.activation(outputs[1]))
-            .map_err(|reason| SettingError::new("predict.activation", reason))?;
+            .map_err(|reason| SettingError::new("predict.activation", reason.to_string()))?;
     if let [.., logits @ (0..)] = model.signature.outputs[outputs[1]].shape[..] {
         detr::classes(logits as usize, slots)
-            .map_err(|reason| SettingError::new("predict.labels", reason))?;
+            .map_err(|reason| SettingError::new("predict.labels", reason.to_string()))?;
     }
     Ok((Format::Detr(scoring), outputs))
 }

@@ -7,18 +7,21 @@ use super::{
     boxes::{DetectedBox, ScoreFilter, best, from_centre},
     slots::Slots,
 };
-use crate::scores::{Activation, Scoring};
+use crate::{
+    error::TaskError,
+    scores::{Activation, Scoring},
+};
 
 /// The logits of a query that are read.
 ///
 /// # Errors
 /// They are neither one for each label, nor one more.
-pub(super) fn classes(logits: usize, slots: Slots) -> Result<Range<usize>, String> {
+pub(super) fn classes(logits: usize, slots: Slots) -> Result<Range<usize>, TaskError> {
     if slots.is_ambiguous(logits) && slots.labels + 1 != logits {
-        return Err(format!(
+        return Err(TaskError::Outputs(format!(
             "there are {} labels, but each box has scores for {logits}: list a label for each, also for unused ids",
             slots.labels
-        ));
+        )));
     }
     slots.classes(logits)
 }
@@ -33,14 +36,14 @@ pub(super) fn boxes(
     scoring: Scoring,
     slots: Slots,
     filter: ScoreFilter,
-) -> Result<Vec<DetectedBox>, String> {
+) -> Result<Vec<DetectedBox>, TaskError> {
     let width = match (boxes.dims(2), logits.dims(2)) {
         ([queries, 4], [rows, width]) if queries == rows => *width as usize,
         _ => {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "the boxes have the shape {:?} and the logits {:?}: [1, n, 4] and [1, n, labels] are needed",
                 boxes.dims, logits.dims
-            ));
+            )));
         }
     };
     let classes = classes(width, slots)?;
@@ -52,15 +55,18 @@ pub(super) fn boxes(
         scoring.apply(scores);
         let scores = scores[classes.clone()].iter().copied();
         let mut keep = |(index, score): (usize, f32)| {
-            if filter.keeps(score)? {
-                found.push(DetectedBox::new(row, index, score, from_centre(*sides))?);
+            if filter.keeps(score).map_err(|error| error.to_string())? {
+                found.push(
+                    DetectedBox::new(row, index, score, from_centre(*sides))
+                        .map_err(|error| error.to_string())?,
+                );
             }
             Ok::<_, String>(())
         };
         if scoring.activation == Activation::Softmax {
-            keep(best(scores)?)?;
+            keep(best(scores)?).map_err(TaskError::Outputs)?;
         } else {
-            scores.enumerate().try_for_each(keep)?;
+            scores.enumerate().try_for_each(keep).map_err(TaskError::Outputs)?;
         }
     }
     Ok(found)
@@ -71,7 +77,7 @@ mod tests {
     use super::*;
     use crate::predict::settings::Background;
 
-    fn found(activation: Activation, names: usize) -> Result<Vec<(usize, usize, f32)>, String> {
+    fn found(activation: Activation, names: usize) -> Result<Vec<(usize, usize, f32)>, TaskError> {
         let sides = Output::of(&[1, 2, 4], &[0.5; 8]);
         let logits = Output::of(&[1, 2, 3], &[1.0, 6.0, -1.0, -2.0, -2.0, 9.0]);
         let slots = Slots { labels: names, background: (names > 0).then_some(Background::Last) };

@@ -3,13 +3,14 @@
 use lineside_wire::prediction::Prediction;
 
 use super::{Output, settings::Embedding};
+use crate::error::TaskError;
 
 /// Longest vector: eight times the widest image encoder's. Anything longer is a flattened feature map.
 const WIDTH_MAX: usize = 65_536;
 
 /// # Errors
 /// The output does not have the shape that the pooling needs, or is not finite.
-pub(super) fn decode(output: &Output, pooling: Embedding) -> Result<Prediction<f32>, String> {
+pub(super) fn decode(output: &Output, pooling: Embedding) -> Result<Prediction<f32>, TaskError> {
     let Output { values, dims } = output;
     let mean = |sum: f64, count: u64| (sum / count as f64) as f32;
     let embedding: Vec<f32> = match (pooling, &dims[..]) {
@@ -29,13 +30,13 @@ pub(super) fn decode(output: &Output, pooling: Embedding) -> Result<Prediction<f
         _ => Vec::new(),
     };
     if !(1..=WIDTH_MAX).contains(&embedding.len()) {
-        return Err(format!(
+        return Err(TaskError::Outputs(format!(
             "its output has the shape {dims:?}: embedding = \"pooled\" takes [1, width], \"cls\" and \"mean\" take \
              [1, tokens, width], for a width of up to {WIDTH_MAX}"
-        ));
+        )));
     }
     if !embedding.iter().all(|value| value.is_finite()) {
-        return Err("its vector holds a value that is not a number".to_owned());
+        return Err(TaskError::Outputs("its vector holds a value that is not a number".to_owned()));
     }
     Ok(Prediction { embedding: Some(embedding), ..Prediction::default() })
 }

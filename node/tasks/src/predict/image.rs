@@ -25,6 +25,7 @@ use super::{
     jpeg::{JPEG_START, Jpeg},
     raster::{Format, Raster},
 };
+use crate::error::TaskError;
 
 /// Most pixels of an image: beyond the sensors of the line (a 45 megapixel camera fits), and a bound for memory, of
 /// which decoding takes up to ten bytes a pixel.
@@ -62,15 +63,18 @@ pub(super) struct Content<'a> {
 ///
 /// # Errors
 /// In words for who sent it.
-pub(super) fn read(file: &[u8]) -> Result<Content<'_>, String> {
+pub(super) fn read(file: &[u8]) -> Result<Content<'_>, TaskError> {
     // A decoder that panics on a file is that file's fault alone.
     guarded(|| decode_file(file)).unwrap_or_else(|panic| {
-        Err(format!("the image cannot be decoded: {}", clipped(&panic, COMPLAINT_CHARS_MAX)))
+        Err(TaskError::Sent(format!(
+            "the image cannot be decoded: {}",
+            clipped(&panic.to_string(), COMPLAINT_CHARS_MAX)
+        )))
     })
 }
 
 /// The raster of [`read`]. `gray` is for who needs the brightness alone.
-pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Raster<'_>, String> {
+pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Raster<'_>, TaskError> {
     read(file).map(|content| Raster { as_gray: gray, ..content.raster })
 }
 
@@ -79,23 +83,23 @@ pub(super) fn encode_deep_png(
     [width, height]: [u32; 2],
     is_gray: bool,
     samples: &[u16],
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, TaskError> {
     let colour = if is_gray { ExtendedColorType::L16 } else { ExtendedColorType::Rgb16 };
     let mut file = Vec::new();
     let encoder =
         PngEncoder::new_with_quality(&mut file, CompressionType::Uncompressed, FilterType::NoFilter);
     let written = encoder.write_image(bytemuck::cast_slice(samples), width, height, colour);
-    written.map(|()| file).map_err(|error| error.to_string())
+    written.map(|()| file).map_err(|error| TaskError::Sent(error.to_string()))
 }
 
 /// A PNG file of one gray byte per pixel. `bytes` has exactly `width` times `height` of them.
 ///
 /// # Errors
 /// A side is 0.
-pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result<Vec<u8>, String> {
+pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result<Vec<u8>, TaskError> {
     let mut file = Vec::new();
     let written = PngEncoder::new(&mut file).write_image(bytes, width, height, ExtendedColorType::L8);
-    written.map(|()| file).map_err(|error| error.to_string())
+    written.map(|()| file).map_err(|error| TaskError::Sent(error.to_string()))
 }
 
 /// For the fuzz target: whether these bytes are a BMP file that is read in place. They also go through the other parsers.
@@ -124,7 +128,7 @@ pub fn is_read_in_place(file: &[u8]) -> bool {
     true
 }
 
-fn decode_file(file: &[u8]) -> Result<Content<'_>, String> {
+fn decode_file(file: &[u8]) -> Result<Content<'_>, TaskError> {
     let mut limits = Limits::no_limits();
     limits.max_alloc = Some(DECODED_BYTES_MAX);
     if file.starts_with(JPEG_START) {
@@ -136,25 +140,27 @@ fn decode_file(file: &[u8]) -> Result<Content<'_>, String> {
         }
         let container = container::png(rest)?;
         let decoder = PngDecoder::with_limits(Cursor::new(file), limits);
-        let decoder = decoder.map_err(|error| rejection("PNG", &error))?;
+        let decoder = decoder.map_err(|error| TaskError::Sent(rejection("PNG", &error)))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         pixels("PNG", decoder, container)
     } else if file.starts_with(b"BM") {
-        let mut decoder = BmpDecoder::new(Cursor::new(file)).map_err(|error| rejection("BMP", &error))?;
+        let mut decoder =
+            BmpDecoder::new(Cursor::new(file)).map_err(|error| TaskError::Sent(rejection("BMP", &error)))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        decoder.set_limits(limits).map_err(|error| rejection("BMP", &error))?;
+        decoder.set_limits(limits).map_err(|error| TaskError::Sent(rejection("BMP", &error)))?;
         match bmp::raster(file, decoder.dimensions().into(), decoder.get_palette()) {
             Some(raster) => Ok(Content { raster, deep: None, omission: None }),
             None => pixels("BMP", decoder, Container::default()),
         }
     } else if lineside_wire::ImageFormat::of(file) == Some(lineside_wire::ImageFormat::Tiff) {
         let file = &*container::with_usual_fill_order(file)?;
-        let mut decoder = TiffDecoder::new(Cursor::new(file)).map_err(|error| rejection("TIFF", &error))?;
+        let mut decoder = TiffDecoder::new(Cursor::new(file))
+            .map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        decoder.set_limits(limits).map_err(|error| rejection("TIFF", &error))?;
+        decoder.set_limits(limits).map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
         pixels("TIFF", decoder, container::tiff(file)?)
     } else {
-        Err(format!("not a JPEG, PNG, BMP or TIFF: it begins with {}", beginning(file)))
+        Err(TaskError::Sent(format!("not a JPEG, PNG, BMP or TIFF: it begins with {}", beginning(file))))
     }
 }
 
@@ -167,23 +173,25 @@ fn rejection(kind: &str, error: &ImageError) -> String {
     }
 }
 
-fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), String> {
+fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), TaskError> {
     let pixels = u64::from(width) * u64::from(height);
     if pixels == 0 {
-        return Err(format!("the image has {width} x {height} pixels: it is empty"));
+        return Err(TaskError::Sent(format!("the image has {width} x {height} pixels: it is empty")));
     }
     if pixels > IMAGE_PIXELS_MAX {
-        return Err(format!(
+        return Err(TaskError::Sent(format!(
             "the image has {width} x {height} pixels: at most {IMAGE_PIXELS_MAX} are decoded"
-        ));
+        )));
     }
     if width.max(height) > IMAGE_SIDE_MAX {
-        return Err(format!("the image has {width} x {height} pixels: a side has at most {IMAGE_SIDE_MAX}"));
+        return Err(TaskError::Sent(format!(
+            "the image has {width} x {height} pixels: a side has at most {IMAGE_SIDE_MAX}"
+        )));
     }
     if bytes > DECODED_BYTES_MAX {
-        return Err(format!(
+        return Err(TaskError::Sent(format!(
             "the image has {bytes} bytes when decoded, and the limit is {DECODED_BYTES_MAX}: send 8 bits per channel"
-        ));
+        )));
     }
     Ok(())
 }
@@ -197,18 +205,20 @@ fn orientation(exif: &[u8]) -> Orientation {
     exif::orientation(exif).and_then(Orientation::from_exif).unwrap_or(Orientation::NoTransforms)
 }
 
-fn jpeg_pixels(jpeg: &Jpeg<'_>) -> Result<Content<'static>, String> {
+fn jpeg_pixels(jpeg: &Jpeg<'_>) -> Result<Content<'static>, TaskError> {
     let (width, height) = jpeg.size;
     let bytes = u64::from(width) * u64::from(height) * if jpeg.is_gray() { 1 } else { 3 };
     fits(jpeg.size, bytes)?;
-    charge(bytes)?;
+    charge(bytes).map_err(|error| TaskError::Sent(error.to_owned()))?;
     let samples = jpeg.decode()?;
     let image = if jpeg.is_gray() {
         ImageBuffer::from_raw(width, height, samples).map(DynamicImage::ImageLuma8)
     } else {
         ImageBuffer::from_raw(width, height, samples).map(DynamicImage::ImageRgb8)
     };
-    let mut image = image.ok_or("the JPEG file is broken: its pixels do not fill its size")?;
+    let mut image = image.ok_or_else(|| {
+        TaskError::Sent("the JPEG file is broken: its pixels do not fill its size".to_owned())
+    })?;
     image.apply_orientation(orientation(jpeg.exif.unwrap_or_default()));
     content("JPEG", image, Container { has_further_image: jpeg.has_further_image(), ..Container::default() })
 }
@@ -217,20 +227,24 @@ fn pixels(
     kind: &str,
     mut decoder: impl ImageDecoder,
     container: Container,
-) -> Result<Content<'static>, String> {
-    charge(decoder.total_bytes())?;
+) -> Result<Content<'static>, TaskError> {
+    charge(decoder.total_bytes()).map_err(|error| TaskError::Sent(error.to_owned()))?;
     let orientation = match decoder.exif_metadata() {
         Ok(Some(exif)) => orientation(&exif),
-        _ => decoder.orientation().map_err(|error| rejection(kind, &error))?,
+        _ => decoder.orientation().map_err(|error| TaskError::Sent(rejection(kind, &error)))?,
     };
-    let mut image = DynamicImage::from_decoder(decoder).map_err(|error| rejection(kind, &error))?;
+    let mut image =
+        DynamicImage::from_decoder(decoder).map_err(|error| TaskError::Sent(rejection(kind, &error)))?;
     image.apply_orientation(orientation);
     content(kind, image, container)
 }
 
-fn content(kind: &str, image: DynamicImage, container: Container) -> Result<Content<'static>, String> {
+fn content(kind: &str, image: DynamicImage, container: Container) -> Result<Content<'static>, TaskError> {
     if has_clipped_floats(&image) {
-        return Err(unsupported(kind, "its floating-point values outside 0 to 1 would be clipped"));
+        return Err(TaskError::Sent(unsupported(
+            kind,
+            "its floating-point values outside 0 to 1 would be clipped",
+        )));
     }
     let omission = if container.has_further_image {
         Some(FURTHER_IMAGE)
@@ -326,7 +340,7 @@ pub(super) mod tests {
     use super::*;
     use crate::predict::{container::PARTS_MAX, pixels::Image};
 
-    fn decode(file: &[u8], gray: bool) -> Result<Image, String> {
+    fn decode(file: &[u8], gray: bool) -> Result<Image, TaskError> {
         super::decode(file, gray).map(|raster| raster.to_image())
     }
 
@@ -417,7 +431,11 @@ pub(super) mod tests {
         }
         let [mut bmp, _] = others(1, 1, ExtendedColorType::L8, &[5]);
         bmp[18..26].copy_from_slice(&[0x20, 0x4e, 0, 0, 0x20, 0x4e, 0, 0]);
-        assert!(decode(&bmp, false).unwrap_err().contains("pixels: at most"), "{:?}", decode(&bmp, false));
+        assert!(
+            decode(&bmp, false).unwrap_err().to_string().contains("pixels: at most"),
+            "{:?}",
+            decode(&bmp, false)
+        );
     }
 
     #[test]
@@ -455,7 +473,10 @@ pub(super) mod tests {
         };
         assert_eq!(of([0.0, 0.2, 1.0]), Ok(vec![0, 51, 255]));
         for outside in [-0.1, 1.1, 255.0, f32::NAN] {
-            assert!(of([0.0, outside, 1.0]).unwrap_err().contains("would be clipped"), "{outside}");
+            assert!(
+                of([0.0, outside, 1.0]).unwrap_err().to_string().contains("would be clipped"),
+                "{outside}"
+            );
         }
     }
 
@@ -479,11 +500,17 @@ pub(super) mod tests {
     #[test]
     fn what_is_no_image_is_refused_in_words() {
         let told = |file: &[u8]| decode(file, false).unwrap_err();
-        assert_eq!(told(b""), "not a JPEG, PNG, BMP or TIFF: it begins with nothing: it is empty");
-        assert_eq!(told(b"hello"), "not a JPEG, PNG, BMP or TIFF: it begins with \"hello\"");
-        assert!(told(b"GIF89a\x01\0").ends_with("it begins with 47 49 46 38 39 61 01 00 (GIF)"));
-        assert!(told(b"\xff\xd8\xff").starts_with("the JPEG file ends early"));
-        assert!(told(b"\x89PNG\r\n\x1a\n").starts_with("the PNG file is broken"));
+        assert_eq!(
+            told(b""),
+            TaskError::Sent("not a JPEG, PNG, BMP or TIFF: it begins with nothing: it is empty".to_owned())
+        );
+        assert_eq!(
+            told(b"hello"),
+            TaskError::Sent("not a JPEG, PNG, BMP or TIFF: it begins with \"hello\"".to_owned())
+        );
+        assert!(told(b"GIF89a\x01\0").to_string().ends_with("it begins with 47 49 46 38 39 61 01 00 (GIF)"));
+        assert!(told(b"\xff\xd8\xff").to_string().starts_with("the JPEG file ends early"));
+        assert!(told(b"\x89PNG\r\n\x1a\n").to_string().starts_with("the PNG file is broken"));
     }
 
     #[test]
@@ -496,7 +523,7 @@ pub(super) mod tests {
                 assert!(decode(&file[..length], false).is_err(), "{length} of {}", file.len());
             }
         }
-        assert!(decode(&jpeg[..jpeg.len() - 2], false).unwrap_err().contains("ends early"));
+        assert!(decode(&jpeg[..jpeg.len() - 2], false).unwrap_err().to_string().contains("ends early"));
         let trailed = [&jpeg[..], b"\0\0camera notes"].concat();
         assert!(decode(&trailed, false).is_ok());
     }
@@ -509,14 +536,14 @@ pub(super) mod tests {
             png[20..24].copy_from_slice(&height.to_be_bytes());
             decode(png, false).unwrap_err()
         };
-        assert!(told(&mut png, u32::MAX, u32::MAX).contains("at most 50000000 are decoded"));
-        assert!(told(&mut png, 40_000, 1).contains("a side has at most 32768"));
-        assert!(told(&mut png, 0, 1).contains("pixels: it is empty"));
+        assert!(told(&mut png, u32::MAX, u32::MAX).to_string().contains("at most 50000000 are decoded"));
+        assert!(told(&mut png, 40_000, 1).to_string().contains("a side has at most 32768"));
+        assert!(told(&mut png, 0, 1).to_string().contains("pixels: it is empty"));
 
         let mut jpeg = jpeg(8, 8, [0; 3]);
         let head = jpeg.windows(2).position(|pair| pair == [0xff, 0xc0]).unwrap();
         jpeg[head + 5..head + 9].fill(0xff);
-        assert!(decode(&jpeg, false).unwrap_err().contains("65535 x 65535 pixels"));
+        assert!(decode(&jpeg, false).unwrap_err().to_string().contains("65535 x 65535 pixels"));
     }
 
     #[test]
@@ -529,9 +556,19 @@ pub(super) mod tests {
         let comment = b"\xff\xfe\0\x02";
         let text = b"\0\0\0\x03tEXta\0b\x0b\x20\x95\x57";
         assert_eq!(stuffed(&jpeg, 2, comment, 1_000), Ok(()));
-        assert!(stuffed(&jpeg, 2, comment, PARTS_MAX).unwrap_err().contains("JPEG file has more than 32768"));
+        assert!(
+            stuffed(&jpeg, 2, comment, PARTS_MAX)
+                .unwrap_err()
+                .to_string()
+                .contains("JPEG file has more than 32768")
+        );
         assert_eq!(stuffed(&png, 33, text, 1_000), Ok(()));
-        assert!(stuffed(&png, 33, text, PARTS_MAX).unwrap_err().contains("PNG file has more than 32768"));
+        assert!(
+            stuffed(&png, 33, text, PARTS_MAX)
+                .unwrap_err()
+                .to_string()
+                .contains("PNG file has more than 32768")
+        );
     }
 
     #[test]
@@ -540,7 +577,7 @@ pub(super) mod tests {
         assert!(decode(&jpeg, false).is_ok());
         let head = jpeg.windows(2).position(|pair| pair == [0xff, 0xc0]).unwrap();
         jpeg[head + 5..head + 9].copy_from_slice(&[0x1b, 0x80, 0x1b, 0x80]);
-        assert!(decode(&jpeg, false).unwrap_err().contains("is damaged"));
+        assert!(decode(&jpeg, false).unwrap_err().to_string().contains("is damaged"));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use zune_jpeg::{
 };
 
 use super::container::{PARTS_MAX, PREVIEWS_MAX, too_many_parts, unsupported};
+use crate::error::TaskError;
 
 pub(super) const JPEG_START: &[u8] = b"\xff\xd8\xff";
 
@@ -70,26 +71,27 @@ impl<'a> Jpeg<'a> {
     ///
     /// # Errors
     /// The file is incomplete, or of a kind that is not decoded.
-    pub(super) fn parse(file: &'a [u8]) -> Result<Self, String> {
+    pub(super) fn parse(file: &'a [u8]) -> Result<Self, TaskError> {
         // As in the standard tables of annex K, which many cameras leave out.
         let zeros_are_blocks = [false, true, false, false];
         let mut jpeg = Self { rest: file.get(2..).unwrap_or_default(), zeros_are_blocks, ..Self::default() };
         jpeg.copy.reserve(file.len() + file.len() / 8);
         jpeg.copy.extend([0xff, SOI]);
         for _ in 0..PARTS_MAX {
-            let (_, marker, after) = split_at_marker(jpeg.rest)?;
+            let (_, marker, after) =
+                split_at_marker(jpeg.rest).map_err(|error| TaskError::Sent(error.to_owned()))?;
             jpeg.rest = after;
             match marker {
                 EOI if jpeg.is_complete() => {
                     jpeg.copy.extend([0xff, EOI]);
                     return Ok(jpeg);
                 }
-                EOI => return Err(damaged("a scan is missing")),
-                SOI | RST0..=RST7 => return Err(damaged("a marker is out of place")),
+                EOI => return Err(TaskError::Sent(damaged("a scan is missing"))),
+                SOI | RST0..=RST7 => return Err(TaskError::Sent(damaged("a marker is out of place"))),
                 _ => jpeg.segment(marker, file.len() + GROWTH_BYTES_MAX)?,
             }
         }
-        Err(too_many_parts("JPEG", "segments"))
+        Err(TaskError::Sent(too_many_parts("JPEG", "segments")))
     }
 
     /// Whether [`Self::decode`] gives one byte a pixel. Otherwise it gives red, green and blue.
@@ -99,16 +101,16 @@ impl<'a> Jpeg<'a> {
 
     /// # Errors
     /// The coded data is invalid, or does not fill the image.
-    pub(super) fn decode(&self) -> Result<Vec<u8>, String> {
+    pub(super) fn decode(&self) -> Result<Vec<u8>, TaskError> {
         let colours = if self.is_gray() { ColorSpace::Luma } else { ColorSpace::RGB };
         let pixels =
             decoder(&self.copy, options().set_strict_mode(true).jpeg_set_out_colorspace(colours)).decode();
         pixels.map_err(|error| {
-            if is_usual(&self.sampling) {
+            TaskError::Sent(if is_usual(&self.sampling) {
                 damaged(error.to_string().trim().trim_matches('"'))
             } else {
                 unsupported("JPEG", &format!("its sampling factors are {:?}", self.sampling))
-            }
+            })
         })
     }
 
@@ -126,9 +128,14 @@ impl<'a> Jpeg<'a> {
         !self.components.is_empty() && self.components.iter().all(|(_, missing)| *missing == 0)
     }
 
-    fn segment(&mut self, marker: u8, copy_bytes_max: usize) -> Result<(), String> {
-        let length = u16::from_be_bytes(*self.rest.first_chunk().ok_or(ENDS_EARLY)?);
-        let (segment, rest) = self.rest.split_at_checked(length.into()).ok_or(ENDS_EARLY)?;
+    fn segment(&mut self, marker: u8, copy_bytes_max: usize) -> Result<(), TaskError> {
+        let length = u16::from_be_bytes(
+            *self.rest.first_chunk().ok_or_else(|| TaskError::Sent(ENDS_EARLY.to_owned()))?,
+        );
+        let (segment, rest) = self
+            .rest
+            .split_at_checked(length.into())
+            .ok_or_else(|| TaskError::Sent(ENDS_EARLY.to_owned()))?;
         let body = segment.get(2..).unwrap_or_default();
         self.rest = rest;
         // Other metadata does not change the pixels, so a flaw in it rejects no file.
@@ -142,24 +149,27 @@ impl<'a> Jpeg<'a> {
             // After the frame header, what looks like another one is damage, which the decoder finds.
             _ if !self.components.is_empty() => {}
             SOF0..=SOF2 => self.frame(marker, body)?,
-            0xc3 | 0xcb | 0xf7 => return Err(unsupported("JPEG", "it is lossless")),
-            0xc9 | 0xca => return Err(unsupported("JPEG", "it has arithmetic coding")),
-            0xc5..=0xc7 | 0xcd..=0xcf | 0xde => return Err(unsupported("JPEG", "it is hierarchical")),
+            0xc3 | 0xcb | 0xf7 => return Err(TaskError::Sent(unsupported("JPEG", "it is lossless"))),
+            0xc9 | 0xca => return Err(TaskError::Sent(unsupported("JPEG", "it has arithmetic coding"))),
+            0xc5..=0xc7 | 0xcd..=0xcf | 0xde => {
+                return Err(TaskError::Sent(unsupported("JPEG", "it is hierarchical")));
+            }
             _ => {}
         }
         Ok(())
     }
 
-    fn frame(&mut self, marker: u8, body: &[u8]) -> Result<(), String> {
-        let (&[bits, h1, h0, w1, w0, count], list) =
-            body.split_first_chunk().ok_or_else(|| damaged("its frame header is too short"))?;
+    fn frame(&mut self, marker: u8, body: &[u8]) -> Result<(), TaskError> {
+        let (&[bits, h1, h0, w1, w0, count], list) = body
+            .split_first_chunk()
+            .ok_or_else(|| TaskError::Sent(damaged("its frame header is too short")))?;
         let (components, _) = list.as_chunks::<3>();
         self.size = (u16::from_be_bytes([w1, w0]).into(), u16::from_be_bytes([h1, h0]).into());
         self.components = components.iter().map(|[id, ..]| (*id, u64::MAX)).collect();
         self.is_progressive = marker == SOF2;
         self.sampling = components.iter().map(|[_, factors, _]| (factors >> 4, factors & 15)).collect();
         let kind = if components.len() != usize::from(count) {
-            return Err(damaged("its frame header is invalid"));
+            return Err(TaskError::Sent(damaged("its frame header is invalid")));
         } else if bits != 8 {
             format!("it has {bits} bits per sample")
         } else if self.size.1 == 0 {
@@ -169,7 +179,7 @@ impl<'a> Jpeg<'a> {
         } else {
             return Ok(());
         };
-        Err(unsupported("JPEG", &kind))
+        Err(TaskError::Sent(unsupported("JPEG", &kind)))
     }
 
     fn huffman_tables(&mut self, mut body: &[u8]) {
@@ -183,9 +193,9 @@ impl<'a> Jpeg<'a> {
     }
 
     /// Notes what a scan completes, and copies its restart intervals.
-    fn scan(&mut self, header: &[u8], copy_bytes_max: usize) -> Result<(), String> {
+    fn scan(&mut self, header: &[u8], copy_bytes_max: usize) -> Result<(), TaskError> {
         let &[_, ref selectors @ .., first, last, approximation] = header else {
-            return Err(damaged("a scan header is too short"));
+            return Err(TaskError::Sent(damaged("a scan header is too short")));
         };
         let (selectors, _) = selectors.as_chunks::<2>();
         let completed = match (self.is_progressive, approximation & 15) {
@@ -202,13 +212,14 @@ impl<'a> Jpeg<'a> {
             || selectors.iter().all(|[_, tables]| self.zeros_are_blocks[usize::from(tables & 3)]);
         let zero_fill = memmem::Finder::new(&ZERO_FILL);
         for restart in (RST0..=RST7).cycle() {
-            let (data, marker, after) = split_at_marker(self.rest)?;
+            let (data, marker, after) =
+                split_at_marker(self.rest).map_err(|error| TaskError::Sent(error.to_owned()))?;
             let fill = if has_zero_runs { None } else { zero_fill.find(data) };
             for part in [fill.map_or(data, |at| &data[..at + ZEROS_KEPT]), INVALID_CODE, &[0xff, restart]] {
                 self.copy.extend_from_slice(part);
             }
             if self.copy.len() > copy_bytes_max {
-                return Err(unsupported("JPEG", "it has too many restart intervals"));
+                return Err(TaskError::Sent(unsupported("JPEG", "it has too many restart intervals")));
             }
             if marker != restart {
                 break;
@@ -264,7 +275,7 @@ mod tests {
         (file, data)
     }
 
-    fn decode(file: &[u8]) -> Result<Vec<u8>, String> {
+    fn decode(file: &[u8]) -> Result<Vec<u8>, TaskError> {
         Jpeg::parse(file)?.decode()
     }
 
@@ -287,7 +298,7 @@ mod tests {
             let (file, data) = encode(&pixels);
             let kept = &file[..data + cut.index(file.len() - data - 32)];
             let error = decode(&[kept, &vec![0; zeros], &[0xff, EOI]].concat()).unwrap_err();
-            prop_assert!(error.contains("is damaged"), "{error}");
+            prop_assert!(error.to_string().contains("is damaged"), "{error}");
         }
 
         #[test]
@@ -304,6 +315,11 @@ mod tests {
     fn restart_intervals_are_bounded() {
         let (file, data) = encode(&[7; 512]);
         let restarts = Vec::from_iter((RST0..=RST7).flat_map(|marker| [0xff, marker])).repeat(1 << 18);
-        assert!(decode(&[&file[..data], &restarts].concat()).unwrap_err().contains("too many restart"));
+        assert!(
+            decode(&[&file[..data], &restarts].concat())
+                .unwrap_err()
+                .to_string()
+                .contains("too many restart")
+        );
     }
 }

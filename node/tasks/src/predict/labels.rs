@@ -23,8 +23,10 @@ pub(super) fn read(settings: &Predict, model: ModelContext<'_>) -> Result<Vec<St
         }
         Some(name) => {
             let key = "predict.labels_file";
-            let text =
-                model.folder.read(name, LABELS_BYTES_MAX).map_err(|reason| SettingError::new(key, reason))?;
+            let text = model
+                .folder
+                .read(name, LABELS_BYTES_MAX)
+                .map_err(|reason| SettingError::new(key, reason.to_string()))?;
             (text.trim_end().lines().map(|line| line.trim().to_owned()).collect(), key)
         }
     };

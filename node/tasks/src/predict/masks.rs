@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use super::{Output, contours::outlines};
+use crate::error::TaskError;
 
 /// The planes that all masks of an image are made of.
 #[derive(Clone, Copy, Debug)]
@@ -26,15 +27,15 @@ struct Between {
 impl<'a> Prototypes<'a> {
     /// # Errors
     /// The output has another shape, or is not finite.
-    pub(super) fn new(output: &'a Output) -> Result<Self, String> {
+    pub(super) fn new(output: &'a Output) -> Result<Self, TaskError> {
         let [count @ (1..), height @ (1..), width @ (1..)] = *output.dims(3) else {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "its masks have the shape {:?}: [1, n, height, width] is needed",
                 output.dims
-            ));
+            )));
         };
         if !output.values.iter().all(|value| value.is_finite()) {
-            return Err("it holds a mask that is not a number".to_owned());
+            return Err(TaskError::Outputs("it holds a mask that is not a number".to_owned()));
         }
         Ok(Self {
             values: &output.values,

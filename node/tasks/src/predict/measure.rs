@@ -6,6 +6,7 @@
 use lineside_wire::image_check::Measures;
 
 use super::{image::decode, raster::Raster};
+use crate::error::TaskError;
 
 /// The side of a tile, in pixels.
 const SIDE: usize = 8;
@@ -25,7 +26,7 @@ type Tile<const N: usize> = [[i32; N]; N];
 ///
 /// # Errors
 /// Why the file is no usable image, for its sender.
-pub fn measure_image(file: &[u8]) -> Result<Measures, String> {
+pub fn measure_image(file: &[u8]) -> Result<Measures, TaskError> {
     decode(file, true).map(|image| measure(&image))
 }
 

@@ -8,6 +8,7 @@
 
 use std::{any::Any, sync::Arc};
 
+use lineside_node_repository::LoadError;
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{Limits, Tensor, doubt::Doubts, image_check::ImageReport, prediction::Prediction};
 
@@ -55,15 +56,15 @@ impl Regions {
         image: Arc<DecodedImage>,
         regions: Vec<Region>,
         batch_size: u64,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, LoadError> {
         let [width, height] = image.size();
         let fits = |[left, top, right, bottom]: Region| {
             left < right && right <= width && top < bottom && bottom <= height
         };
         match regions.iter().find(|region| !fits(**region)) {
-            Some(region) => Err(format!(
+            Some(region) => Err(LoadError::Settings(format!(
                 "the region {region:?} is empty, or leaves the image of {width} x {height} pixels"
-            )),
+            ))),
             None => Ok(Self { image, regions, batch_size: usize::try_from(batch_size).unwrap_or(1).max(1) }),
         }
     }
@@ -79,7 +80,7 @@ impl Regions {
 impl Predictor {
     fn run_regions(&self, all: &Regions, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
         for [left, top, right, bottom] in &all.regions {
-            self.taught.check_view([right - left, bottom - top]).map_err(TaskError::Sent)?;
+            self.taught.check_view([right - left, bottom - top])?;
         }
         let (image, mut warnings) = turn.prepare(|| self.frame(&all.image, true))?;
         let mut batch_size =

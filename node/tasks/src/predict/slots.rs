@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use super::settings::Background;
+use crate::error::TaskError;
 
 /// The remedy where labels and scores cannot be matched.
 pub(super) const SET_BACKGROUND: &str = "in [predict], list every class in labels, and set background = \"first\" if \
@@ -29,19 +30,19 @@ impl Slots {
     ///
     /// # Errors
     /// None is left, or a stated background does not leave one for each label.
-    pub(super) fn classes(self, width: usize) -> Result<Range<usize>, String> {
+    pub(super) fn classes(self, width: usize) -> Result<Range<usize>, TaskError> {
         let classes = match self.background {
             Some(Background::First) => 1..width,
             Some(Background::Last) => 0..width.saturating_sub(1),
             None => 0..width,
         };
         if classes.is_empty() || (self.background.is_some() && ![0, classes.len()].contains(&self.labels)) {
-            return Err(format!(
+            return Err(TaskError::Outputs(format!(
                 "there are {} labels, but each box has scores for {} and the background: list every class in \
                  labels, without the background",
                 self.labels,
                 classes.len()
-            ));
+            )));
         }
         Ok(classes)
     }

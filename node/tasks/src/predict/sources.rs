@@ -7,7 +7,7 @@ mod timm;
 mod transformers;
 mod ultralytics;
 
-use lineside_node_repository::settings::SettingError;
+use lineside_node_repository::{LoadError, settings::SettingError};
 use lineside_wire::TensorSpec;
 use serde_json::{Map, Value};
 
@@ -77,10 +77,10 @@ pub(super) fn read(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Sou
     match of_graph(model, written.boxes) {
         // These makers' libraries read no other file.
         Some(Ok(source)) => Ok(vec![source]),
-        Some(Err(reason)) if reason == ultralytics::AMBIGUOUS_RT_DETR => {
-            Err(SettingError::new("predict.boxes", reason))
+        Some(Err(reason)) if reason == LoadError::Settings(ultralytics::AMBIGUOUS_RT_DETR.to_owned()) => {
+            Err(SettingError::new("predict.boxes", reason.to_string()))
         }
-        Some(Err(reason)) if !names_outputs(written) => Err(SettingError::new("predict", reason)),
+        Some(Err(reason)) if !names_outputs(written) => Err(SettingError::new("predict", reason.to_string())),
         Some(Err(_)) | None if written.use_config => of_files(written, model).map_err(|error| {
             let hint = "to ignore the files, set use_config = false and the preprocessing in [predict]";
             SettingError::new(error.key, format!("{}; {hint}", error.reason))
@@ -90,7 +90,7 @@ pub(super) fn read(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Sou
 }
 
 /// `None` for a graph of no known maker; an error for one whose task is not supported.
-fn of_graph(model: ModelContext<'_>, written: Option<BoxForm>) -> Option<Result<Source, String>> {
+fn of_graph(model: ModelContext<'_>, written: Option<BoxForm>) -> Option<Result<Source, LoadError>> {
     let exported = ultralytics::read(&model.graph.metadata, model.signature, written);
     let exported =
         exported.map(|read| read.map(|settings| Source { origin: "Ultralytics metadata", settings }));

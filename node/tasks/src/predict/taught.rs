@@ -4,7 +4,7 @@ use lineside_wire::teaching::{
     BAD_IMAGES_KEY, Framing, PROPORTIONS_KEY, REGION_KEY, REPORT_BYTES_MAX, REPORT_FILE, STATION_REGION_KEY,
 };
 
-use crate::ModelContext;
+use crate::{ModelContext, error::TaskError};
 
 /// Empty for a model that was not taught.
 #[derive(Debug, Default)]
@@ -41,12 +41,15 @@ impl Taught {
 
     /// # Errors
     /// An image of this size shows another view than the one that was taught. Stretched, it might pass.
-    pub(super) fn check_view(&self, [width, height]: [u32; 2]) -> Result<(), String> {
+    pub(super) fn check_view(&self, [width, height]: [u32; 2]) -> Result<(), TaskError> {
         match self.proportions {
-            Some([least, most]) if !(least..=most).contains(&(width as f32 / height as f32)) => Err(format!(
-                "an image of {width} x {height} pixels does not show the view that was taught, which is {least:.2} to \
-                 {most:.2} times as wide as high: send that view at any resolution, or teach the model from such images"
-            )),
+            Some([least, most]) if !(least..=most).contains(&(width as f32 / height as f32)) => {
+                Err(TaskError::Sent(format!(
+                    "an image of {width} x {height} pixels does not show the view that was taught, which is \
+                     {least:.2} to {most:.2} times as wide as high: send that view at any resolution, or teach the \
+                     model from such images"
+                )))
+            }
             Some(_) | None => Ok(()),
         }
     }

@@ -16,6 +16,7 @@ use super::{
     boxes::{DetectedBox, PADDING, ScoreFilter, best, from_centre, is_padding, label_index},
     settings::BoxForm,
 };
+use crate::error::TaskError;
 
 /// Sides of the squares in which the usual heads of YOLO look for a box each, in pixels.
 const STRIDES: [u64; 3] = [8, 16, 32];
@@ -85,12 +86,12 @@ impl ExpectedOutput {
     ///
     /// # Errors
     /// It is no such output, or can be read in several ways.
-    pub(crate) fn reading(&self, dims: &[i64]) -> Result<Option<BoxLayout>, String> {
+    pub(crate) fn reading(&self, dims: &[i64]) -> Result<Option<BoxLayout>, TaskError> {
         let (a, b) = match *dims {
             [] => return Ok(None),
-            [-1, 7] if self.further == 0 => return Err(FLAT.to_owned()),
+            [-1, 7] if self.further == 0 => return Err(TaskError::Outputs(FLAT.to_owned())),
             [a, b] | [_, a, b] => (a, b),
-            _ => return Err(format!("its shape is {dims:?}: {UNDERSTOOD}")),
+            _ => return Err(TaskError::Outputs(format!("its shape is {dims:?}: {UNDERSTOOD}"))),
         };
         let readings = self.readings(a, b);
         let Some(first) = readings.first() else {
@@ -98,7 +99,7 @@ impl ExpectedOutput {
                 0 => String::new(),
                 labels => format!(", and there are {labels} labels"),
             };
-            return Err(format!("its shape is {dims:?}{labels}: {UNDERSTOOD}"));
+            return Err(TaskError::Outputs(format!("its shape is {dims:?}{labels}: {UNDERSTOOD}")));
         };
         if a < 0 || b < 0 {
             return Ok(None);
@@ -114,7 +115,10 @@ impl ExpectedOutput {
             usual.filter(|usual| self.labels > 0 || usual.by_number || usual.kind != BoxNumbers::Scores);
         usual.copied().map(Some).ok_or_else(|| {
             let ways: Vec<_> = readings.iter().map(|reading| reading.kind.words()).collect();
-            format!("its shape {dims:?} can be read as {}: choose one", ways.join(" or as "))
+            TaskError::Outputs(format!(
+                "its shape {dims:?} can be read as {}: choose one",
+                ways.join(" or as ")
+            ))
         })
     }
 
@@ -172,19 +176,19 @@ impl ExpectedOutput {
     ///
     /// # Errors
     /// It has other dimensions, or its boxes are not in the expected unit.
-    pub(super) fn rows<'a>(&self, output: &'a Output) -> Result<Rows<'a>, String> {
+    pub(super) fn rows<'a>(&self, output: &'a Output) -> Result<Rows<'a>, TaskError> {
         let dims: Vec<i64> =
             output.dims(2).iter().map(|dim| i64::try_from(*dim).unwrap_or(i64::MAX)).collect();
         let unknown = || format!("its shape is {:?}: {UNDERSTOOD}", output.dims);
-        let [a, b] = dims[..] else { return Err(unknown()) };
-        let layout = self.reading(&dims)?.ok_or_else(unknown)?;
+        let [a, b] = dims[..] else { return Err(TaskError::Outputs(unknown())) };
+        let layout = self.reading(&dims)?.ok_or_else(unknown).map_err(TaskError::Outputs)?;
         let (numbers, count) =
             if layout.by_number { (a as usize, b as usize) } else { (b as usize, a as usize) };
         let rows = Rows { expected: *self, layout, values: &output.values, numbers, count };
         if rows.is_undecoded() {
-            Err(YOLOX.to_owned())
+            Err(TaskError::Outputs(YOLOX.to_owned()))
         } else if rows.has_unexpected_fractions() {
-            Err(FRACTIONS.to_owned())
+            Err(TaskError::Outputs(FRACTIONS.to_owned()))
         } else {
             Ok(rows)
         }
@@ -215,7 +219,7 @@ impl Rows<'_> {
 
     /// # Errors
     /// A value is implausible.
-    pub(super) fn boxes(&self, filter: ScoreFilter) -> Result<Vec<DetectedBox>, String> {
+    pub(super) fn boxes(&self, filter: ScoreFilter) -> Result<Vec<DetectedBox>, TaskError> {
         let ExpectedOutput { form, labels, further, is_rotated, .. } = self.expected;
         let kind = self.layout.kind;
         let has_corners = kind == BoxNumbers::Finished && form != BoxForm::RtDetr && !is_rotated;
@@ -238,7 +242,9 @@ impl Rows<'_> {
                 continue;
             }
             if !self.further(row).all(f32::is_finite) {
-                return Err("it holds a mask, keypoint or angle that is not a number".to_owned());
+                return Err(TaskError::Outputs(
+                    "it holds a mask, keypoint or angle that is not a number".to_owned(),
+                ));
             }
             let sides = [0, 1, 2, 3].map(at);
             found.push(DetectedBox::new(
@@ -333,29 +339,39 @@ mod tests {
     #[test]
     fn what_can_be_read_in_two_ways_is_refused_until_it_is_said() {
         let told = ANY.reading(&[1, 300, 6]).unwrap_err();
-        assert!(told.contains("\"yolov8\" (centre") && told.contains("\"end2end\" (left, top"), "{told}");
+        assert!(
+            told.to_string().contains("\"yolov8\" (centre")
+                && told.to_string().contains("\"end2end\" (left, top"),
+            "{told}"
+        );
         let one = ExpectedOutput { labels: 1, ..ANY }.reading(&[1, 300, 6]).unwrap_err();
-        assert!(one.contains("\"yolov5\"") && one.contains("\"end2end\""), "{one}");
+        assert!(one.to_string().contains("\"yolov5\"") && one.to_string().contains("\"end2end\""), "{one}");
         for (form, expected) in
             [(BoxForm::YoloV8, BoxNumbers::Scores), (BoxForm::End2End, BoxNumbers::Finished)]
         {
             assert_eq!(kind(ExpectedOutput { form, ..ANY }, &[1, 300, 6]), Some(expected));
         }
         for dims in [[1, 8400, 85], [1, 5, 6]] {
-            assert!(ExpectedOutput { labels: 0, ..ANY }.reading(&dims).unwrap_err().contains("choose one"));
+            assert!(
+                ExpectedOutput { labels: 0, ..ANY }
+                    .reading(&dims)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("choose one")
+            );
         }
         let labels = ExpectedOutput { labels: 7, ..ANY }.reading(&[1, 6, 8400]).unwrap_err();
-        assert!(labels.contains("there are 7 labels"), "{labels}");
+        assert!(labels.to_string().contains("there are 7 labels"), "{labels}");
         assert!(ExpectedOutput { form: BoxForm::YoloV5, ..ANY }.reading(&[1, 300, 6]).is_err());
     }
 
     #[test]
     fn yolox_and_yolo_nas_are_rejected_by_name() {
-        assert!(ANY.reading(&[-1, 7]).unwrap_err().contains("YOLO-NAS"));
+        assert!(ANY.reading(&[-1, 7]).unwrap_err().to_string().contains("YOLO-NAS"));
         // 16, 4 and 1 cells.
         let small = ExpectedOutput { input: [32, 32], ..ANY };
         let output = |x| Output::of(&[1, 21, 7], &[x, 0.4, 1.2, 0.7, 0.9, 0.8, 0.1].repeat(21));
-        assert!(small.rows(&output(0.6)).unwrap_err().contains("YOLOX"));
+        assert!(small.rows(&output(0.6)).unwrap_err().to_string().contains("YOLOX"));
         assert!(small.rows(&output(28.0)).is_ok());
     }
 
@@ -381,6 +397,6 @@ mod tests {
         assert!(found(BoxForm::Yolo, &[12], &rows).is_err());
         assert!(found(BoxForm::YoloV8, &[1, 1, 6], &[f32::NAN; 6]).is_err());
         let strange = found(BoxForm::End2End, &[1, 1, 6], &[0.0, 0.0, 1.0, 1.0, 0.9, 5.0]).unwrap_err();
-        assert!(strange.contains("label 5, but there are 2 labels"), "{strange}");
+        assert!(strange.to_string().contains("label 5, but there are 2 labels"), "{strange}");
     }
 }

@@ -27,7 +27,9 @@ fn read(text: &str) -> Result<Settings, String> {
     let home = tempfile::tempdir().unwrap();
     fs::create_dir(home.path().join("weld")).unwrap();
     fs::write(home.path().join("weld/model.toml"), text).unwrap();
-    Source::read(home.path(), Path::new("weld/model.toml"), schema()).map(|(_, settings)| settings)
+    Source::read(home.path(), Path::new("weld/model.toml"), schema())
+        .map(|(_, settings)| settings)
+        .map_err(|error| error.to_string())
 }
 
 fn parse(text: &str) -> Settings {

@@ -6,6 +6,8 @@ use lineside_node_repository::clipped;
 use lineside_wire::Datatype;
 use unicode_normalization_alignments::UnicodeNormalization as _;
 
+use crate::error::TaskError;
+
 /// Longest name or cell in a message, in characters.
 const QUOTED_CHARS_MAX: usize = 40;
 
@@ -76,16 +78,18 @@ impl ColumnType {
         self.datatype == Datatype::Bytes
     }
 
-    pub(super) fn missing(self) -> Result<Value, String> {
+    pub(super) fn missing(self) -> Result<Value, TaskError> {
         match self.datatype {
             Datatype::Fp32 | Datatype::Fp64 if self.is_nullable => Ok(Value::Float(f64::NAN)),
             Datatype::Bytes if self.is_nullable => Ok(Value::Text(String::new())),
-            Datatype::Fp32 | Datatype::Fp64 | Datatype::Bytes => {
-                Err("the value is missing, and the model takes no missing values there: fill it in, or train with an \
-                     imputer (see allow_missing in [table])"
-                    .to_owned())
-            }
-            datatype => Err(format!("the value is missing, which {datatype} cannot express: fill it in")),
+            Datatype::Fp32 | Datatype::Fp64 | Datatype::Bytes => Err(TaskError::Sent(
+                "the value is missing, and the model takes no missing values there: fill it in, or train \
+                 with an imputer (see allow_missing in [table])"
+                    .to_owned(),
+            )),
+            datatype => Err(TaskError::Sent(format!(
+                "the value is missing, which {datatype} cannot express: fill it in"
+            ))),
         }
     }
 
@@ -93,8 +97,8 @@ impl ColumnType {
     pub(super) fn parse(
         self,
         cell: &str,
-        normalize: impl FnOnce(&str) -> Result<String, String>,
-    ) -> Result<Value, String> {
+        normalize: impl FnOnce(&str) -> Result<String, TaskError>,
+    ) -> Result<Value, TaskError> {
         let trimmed = bare(cell);
         if self.is_text() {
             // "NA" and "None" may be categories.
@@ -112,8 +116,8 @@ impl ColumnType {
         }
     }
 
-    fn number(self, normal: &str) -> Result<Value, String> {
-        let float: f64 = normal.parse().map_err(|_| not_a_number(normal))?;
+    fn number(self, normal: &str) -> Result<Value, TaskError> {
+        let float: f64 = normal.parse().map_err(|_| TaskError::Sent(not_a_number(normal)))?;
         let integer = || {
             let is_whole = float.fract() == 0.0 && float.abs() < EXACT_INTEGER_MAX;
             normal.parse().ok().or(is_whole.then_some(float as i64))
@@ -126,7 +130,7 @@ impl ColumnType {
             Datatype::Fp32 => ((float as f32).is_finite().then_some(Value::Float(float)), "a finite FP32"),
             _ => (float.is_finite().then_some(Value::Float(float)), "a finite FP64"),
         };
-        value.ok_or_else(|| format!("the model takes {expected}, not {}", quoted(normal)))
+        value.ok_or_else(|| TaskError::Sent(format!("the model takes {expected}, not {}", quoted(normal))))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use super::cell::{ColumnType, Position, bare, composed, quoted};
+use crate::error::TaskError;
 
 /// Most columns of a model or a table: four times the width of an Excel sheet.
 pub(super) const COLUMNS_MAX: usize = 65_536;
@@ -41,9 +42,9 @@ impl Columns {
     }
 
     /// Checks that a request may have so many rows.
-    pub(super) fn check_rows(&self, rows: usize) -> Result<(), String> {
+    pub(super) fn check_rows(&self, rows: usize) -> Result<(), TaskError> {
         let max = ROWS_MAX.min(VALUES_MAX / self.len());
-        if rows <= max { Ok(()) } else { Err(too_many_rows(max)) }
+        if rows <= max { Ok(()) } else { Err(TaskError::Sent(too_many_rows(max))) }
     }
 
     /// A message about one cell.

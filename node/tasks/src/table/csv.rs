@@ -7,6 +7,7 @@ use super::{
     number::{Decimal, Evidence, Reading},
     records::Record,
 };
+use crate::error::TaskError;
 
 /// What spreadsheets call a row of totals or means, in lower case.
 const TOTALS: &str = "total,totals,grand total,subtotal,sum,average,avg,mean,summe,gesamt,gesamtsumme,zwischensumme,\
@@ -15,7 +16,7 @@ const TOTALS: &str = "total,totals,grand total,subtotal,sum,average,avg,mean,sum
     小計,集計,平均,合计,总计,小计,總計,平均值,합계,총합계,평균";
 
 /// `decimal` is that of the settings.
-pub(super) fn read(text: &str, columns: &Columns, decimal: Option<Decimal>) -> Result<Vec<Row>, String> {
+pub(super) fn read(text: &str, columns: &Columns, decimal: Option<Decimal>) -> Result<Vec<Row>, TaskError> {
     let layout = Layout::find(text, columns)?;
     let (file, by_column) = survey(&layout, columns)?;
     let mut rows = Vec::new();
@@ -25,15 +26,15 @@ pub(super) fn read(text: &str, columns: &Columns, decimal: Option<Decimal>) -> R
         let values = layout.indices.iter().enumerate().map(|(column, at)| {
             let resolve = |used| Evidence::resolve(used, by_column[column], file);
             let value = value(&record.cells[*at], columns.types[column], decimal, resolve);
-            value.map_err(|reason| columns.cell_error(position, column, &reason))
+            value.map_err(|reason| columns.cell_error(position, column, &reason.to_string()))
         });
-        rows.push(Row { position, values: values.collect::<Result<_, _>>()? });
+        rows.push(Row { position, values: values.collect::<Result<_, _>>().map_err(TaskError::Sent)? });
     }
     Ok(rows)
 }
 
 /// Checks the form of every record, and collects the decimal separators of the file and of each column.
-fn survey(layout: &Layout<'_>, columns: &Columns) -> Result<(Evidence, Vec<Evidence>), String> {
+fn survey(layout: &Layout<'_>, columns: &Columns) -> Result<(Evidence, Vec<Evidence>), TaskError> {
     let mut file = Evidence::default();
     let mut by_column = vec![Evidence::default(); columns.len()];
     // Locales with a decimal comma separate cells by something else.
@@ -58,16 +59,18 @@ fn survey(layout: &Layout<'_>, columns: &Columns) -> Result<(Evidence, Vec<Evide
     Ok((file, by_column))
 }
 
-fn check_form(record: &Record<'_>, layout: &Layout<'_>, columns: &Columns) -> Result<(), String> {
+fn check_form(record: &Record<'_>, layout: &Layout<'_>, columns: &Columns) -> Result<(), TaskError> {
     let (line, count, width) = (record.line, record.cells.len(), layout.width);
     if count < width {
-        return Err(format!("line {line} has only {count} of {width} cells: complete or remove it"));
+        return Err(TaskError::Sent(format!(
+            "line {line} has only {count} of {width} cells: complete or remove it"
+        )));
     }
     if record.width() > width || count > layout.width_max {
-        return Err(format!(
+        return Err(TaskError::Sent(format!(
             "line {line} has {count} cells instead of {width}: put quotes around cells that contain {:?}",
             char::from(layout.data.delimiter)
-        ));
+        )));
     }
     let first = record.cells.iter().map(bare).enumerate().find(|(_, cell)| !cell.is_empty());
     let (first_at, first) = first.unwrap_or_default();
@@ -75,7 +78,10 @@ fn check_form(record: &Record<'_>, layout: &Layout<'_>, columns: &Columns) -> Re
     let is_category =
         || layout.indices.iter().zip(&columns.types).any(|(at, column)| *at == first_at && column.is_text());
     if TOTALS.split(',').any(|it| it == word) && !is_category() {
-        return Err(format!("line {line} begins with {}, as a row of totals does: remove it", quoted(first)));
+        return Err(TaskError::Sent(format!(
+            "line {line} begins with {}, as a row of totals does: remove it",
+            quoted(first)
+        )));
     }
     Ok(())
 }
@@ -86,23 +92,23 @@ fn value(
     column: ColumnType,
     decimal: Option<Decimal>,
     resolve: impl FnOnce(Decimal) -> Option<Decimal>,
-) -> Result<Value, String> {
+) -> Result<Value, TaskError> {
     column.parse(cell, |text| match (Reading::of(text), decimal) {
-        (Reading::Invalid, _) => Err(not_a_number(text)),
-        (Reading::Only(used, _), Some(set)) if used != set => Err(format!(
+        (Reading::Invalid, _) => Err(TaskError::Sent(not_a_number(text))),
+        (Reading::Only(used, _), Some(set)) if used != set => Err(TaskError::Sent(format!(
             "{} does not have the decimal separator {:?} that decimal in [table] sets",
             quoted(text),
             set.separator()
-        )),
+        ))),
         (Reading::Neutral(normal) | Reading::Only(_, normal), _) => Ok(normal),
         (Reading::Ambiguous(used), set) => {
             set.or_else(|| resolve(used)).and_then(|decimal| decimal.normalize(text)).ok_or_else(|| {
-                format!(
+                TaskError::Sent(format!(
                     "{} is ambiguous, as {:?} may separate decimals or thousands: set decimal = \"point\" or \
                          \"comma\" in [table] of the model.toml",
                     quoted(text),
                     used.separator()
-                )
+                ))
             })
         }
     })

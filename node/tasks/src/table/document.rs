@@ -9,7 +9,7 @@ use super::{
     csv, json,
     number::Decimal,
 };
-use crate::parameters::decode_document;
+use crate::{error::TaskError, parameters::decode_document};
 
 /// Reads a table with at least one row. `content_type` is in lower case, and may be empty.
 ///
@@ -20,21 +20,21 @@ pub(super) fn read(
     content_type: &str,
     columns: &Columns,
     decimal: Option<Decimal>,
-) -> Result<Vec<Row>, String> {
+) -> Result<Vec<Row>, TaskError> {
     if let Some(format) = foreign_format(bytes) {
-        return Err(format!("the model takes a table as CSV or JSON, but this is {format}"));
+        return Err(TaskError::Sent(format!("the model takes a table as CSV or JSON, but this is {format}")));
     }
     let text = decode_document(bytes, content_type).map(with_line_feeds).map_err(|reason| {
-        format!(
+        TaskError::Sent(format!(
             "the table {reason}, or send CSV with its own encoding in Content-Type: text/csv; charset=NAME"
-        )
+        ))
     })?;
     let is_json = match content_type.split(';').next().unwrap_or_default().trim() {
         "text/csv" | "text/tab-separated-values" => false,
         media_type => media_type.ends_with("json") || text.trim_start().starts_with(['{', '[']),
     };
     let rows = if is_json { json::read(&text, columns)? } else { csv::read(&text, columns, decimal)? };
-    if rows.is_empty() { Err("the table has no rows of data".to_owned()) } else { Ok(rows) }
+    if rows.is_empty() { Err(TaskError::Sent("the table has no rows of data".to_owned())) } else { Ok(rows) }
 }
 
 /// What a file is that people send in place of CSV.
@@ -65,5 +65,5 @@ pub fn rejection(bytes: &[u8]) -> Option<String> {
     let of = |datatypes: [_; 2]| datatypes.map(|datatype| ColumnType { datatype, is_nullable: true }).into();
     drop(read(bytes, "", &Columns { types: of([Fp32, Int64]), names: None }, None));
     let names = Some(vec!["a".to_owned(), "b".to_owned()]);
-    read(bytes, "", &Columns { types: of([Fp32, Bytes]), names }, None).err()
+    read(bytes, "", &Columns { types: of([Fp32, Bytes]), names }, None).err().map(|error| error.to_string())
 }

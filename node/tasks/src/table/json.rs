@@ -15,13 +15,14 @@ use super::{
     columns::{COLUMNS_MAX, Columns, ROWS_MAX, locate, too_many_rows},
     number::Decimal,
 };
+use crate::error::TaskError;
 
-pub(super) fn read(text: &str, columns: &Columns) -> Result<Vec<Row>, String> {
+pub(super) fn read(text: &str, columns: &Columns) -> Result<Vec<Row>, TaskError> {
     let document: &RawValue = serde_json::from_str(text).map_err(|error| {
-        format!(
+        TaskError::Sent(format!(
             "the table is not valid JSON ({error}): write null for a missing value, and send CSV with \
              Content-Type: text/csv"
-        )
+        ))
     })?;
     let rows = rows(document)?;
     columns.check_rows(rows.len())?;
@@ -29,8 +30,9 @@ pub(super) fn read(text: &str, columns: &Columns) -> Result<Vec<Row>, String> {
     rows.into_iter().enumerate().map(|(at, row)| reader.read(row, Position::Row(at + 1))).collect()
 }
 
-fn rows(document: &RawValue) -> Result<Vec<&RawValue>, String> {
-    let Children { keys, values } = Children::of(document).map_err(|reason| format!("the table {reason}"))?;
+fn rows(document: &RawValue) -> Result<Vec<&RawValue>, TaskError> {
+    let Children { keys, values } =
+        Children::of(document).map_err(|reason| TaskError::Sent(format!("the table {reason}")))?;
     let Some(keys) = keys else {
         let is_one_row = values.first().is_some_and(|first| !first.get().starts_with(['[', '{']));
         return Ok(if is_one_row { vec![document] } else { values });
@@ -42,7 +44,10 @@ fn rows(document: &RawValue) -> Result<Vec<&RawValue>, String> {
         // Such as "columns", which would change the result.
         Some(_) => {
             let other = keys.iter().find(|key| *key != "rows").map_or("rows", String::as_str);
-            Err(format!("the key {} beside \"rows\" is not supported: remove it", quoted(other)))
+            Err(TaskError::Sent(format!(
+                "the key {} beside \"rows\" is not supported: remove it",
+                quoted(other)
+            )))
         }
     }
 }
@@ -55,53 +60,58 @@ struct RowReader<'a> {
 }
 
 impl RowReader<'_> {
-    fn read(&mut self, row: &RawValue, position: Position) -> Result<Row, String> {
+    fn read(&mut self, row: &RawValue, position: Position) -> Result<Row, TaskError> {
         let columns = self.columns;
         let Children { keys, mut values } =
-            Children::of(row).map_err(|reason| format!("{position} {reason}"))?;
+            Children::of(row).map_err(|reason| TaskError::Sent(format!("{position} {reason}")))?;
         match (keys, &columns.names) {
             (Some(keys), _) if keys.len() > COLUMNS_MAX => {
-                return Err(format!("{position} has more than {COLUMNS_MAX} keys"));
+                return Err(TaskError::Sent(format!("{position} has more than {COLUMNS_MAX} keys")));
             }
             (Some(keys), Some(names)) => {
                 if self.keys.as_ref() != Some(&keys) {
-                    self.indices =
-                        locate(names, &keys).map_err(|wrong| format!("{position} {}", wrong.reason))?;
+                    self.indices = locate(names, &keys)
+                        .map_err(|wrong| TaskError::Sent(format!("{position} {}", wrong.reason)))?;
                     self.keys = Some(keys);
                 }
                 values = self.indices.iter().map(|at| values[*at]).collect();
             }
             // JSON libraries reorder keys, so their order means nothing.
             (Some(_), None) if columns.len() > 1 => {
-                return Err(format!(
+                return Err(TaskError::Sent(format!(
                     "{position} has named values, but the model's file has no column names: list them in the order \
                      of training with columns in [table] of its model.toml, or send arrays of {} values",
                     columns.len()
-                ));
+                )));
             }
-            _ if values.len() != columns.len() => return Err(columns.width_error(position, values.len())),
+            _ if values.len() != columns.len() => {
+                return Err(TaskError::Sent(columns.width_error(position, values.len())));
+            }
             _ => {}
         }
         let values = values.into_iter().enumerate().map(|(column, json)| {
             value(json.get(), columns.types[column])
-                .map_err(|reason| columns.cell_error(position, column, &reason))
+                .map_err(|reason| columns.cell_error(position, column, &reason.to_string()))
         });
-        Ok(Row { position, values: values.collect::<Result<_, _>>()? })
+        Ok(Row { position, values: values.collect::<Result<_, _>>().map_err(TaskError::Sent)? })
     }
 }
 
-fn value(json: &str, column: ColumnType) -> Result<Value, String> {
+fn value(json: &str, column: ColumnType) -> Result<Value, TaskError> {
     match json.as_bytes().first() {
         Some(b'n') => column.missing(),
-        Some(b'[' | b'{') => Err("an array or object is not a cell: send one value".to_owned()),
+        Some(b'[' | b'{') => {
+            Err(TaskError::Sent("an array or object is not a cell: send one value".to_owned()))
+        }
         Some(b'"') => {
-            let text: String = serde_json::from_str(json).map_err(|error| error.to_string())?;
+            let text: String =
+                serde_json::from_str(json).map_err(|error| TaskError::Sent(error.to_string()))?;
             // Numbers in strings are taken only in JSON's own notation.
             column.parse(&text, |text| {
                 Decimal::Point
                     .normalize(text)
                     .filter(|_| !text.contains(','))
-                    .ok_or_else(|| not_a_number(text))
+                    .ok_or_else(|| TaskError::Sent(not_a_number(text)))
             })
         }
         _ => column.parse(json, |number| Ok(number.to_owned())),
@@ -116,11 +126,11 @@ struct Children<'a> {
 
 impl<'a> Children<'a> {
     /// The error completes "the table …".
-    fn of(json: &'a RawValue) -> Result<Self, String> {
+    fn of(json: &'a RawValue) -> Result<Self, TaskError> {
         if !json.get().starts_with(['[', '{']) {
-            return Err(format!("is {}: send an object or an array", quoted(json.get())));
+            return Err(TaskError::Sent(format!("is {}: send an object or an array", quoted(json.get()))));
         }
-        serde_json::from_str(json.get()).map_err(|error| format!("cannot be read: {error}"))
+        serde_json::from_str(json.get()).map_err(|error| TaskError::Sent(format!("cannot be read: {error}")))
     }
 
     fn push<E: Error>(&mut self, value: &'a RawValue) -> Result<(), E> {

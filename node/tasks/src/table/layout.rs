@@ -6,6 +6,7 @@ use super::{
     number::Reading,
     records::{Record, Records},
 };
+use crate::error::TaskError;
 
 /// The comma is last: it also occurs in the numbers of files with another delimiter.
 const DELIMITERS: [u8; 4] = *b"\t;|,";
@@ -34,7 +35,7 @@ struct Miss {
 }
 
 impl<'a> Layout<'a> {
-    pub(super) fn find(text: &'a str, columns: &Columns) -> Result<Self, String> {
+    pub(super) fn find(text: &'a str, columns: &Columns) -> Result<Self, TaskError> {
         let candidates = match declared_delimiter(text) {
             Some((delimiter, rest)) => vec![Records::new(rest, 2, delimiter)],
             // Without a name to go by, "1,5" may as well be two columns.
@@ -47,14 +48,14 @@ impl<'a> Layout<'a> {
                 return Ok(layout);
             }
         }
-        Err(closest.reason)
+        Err(TaskError::Sent(closest.reason))
     }
 
     fn with_delimiter(
         records: Records<'a>,
         columns: &Columns,
         closest: &mut Miss,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, TaskError> {
         let mut miss = |closeness, reason| {
             if closeness > closest.closeness {
                 *closest = Miss { closeness, reason };
@@ -64,7 +65,7 @@ impl<'a> Layout<'a> {
             let record = match record {
                 Ok(record) => record,
                 Err(reason) => {
-                    miss((0, 1), reason);
+                    miss((0, 1), reason.to_string());
                     break;
                 }
             };
@@ -79,10 +80,10 @@ impl<'a> Layout<'a> {
                     }
                 }
                 None if is_header(&record, columns) => {
-                    return Err(format!(
+                    return Err(TaskError::Sent(format!(
                         "{position} is a header, but the model's file has no column names to check it against: list \
                          them in the order of training with columns in [table] of its model.toml, or send no header"
-                    ));
+                    )));
                 }
                 None => miss((0, record.width()), mismatch(&record, columns)),
             }
@@ -155,13 +156,13 @@ fn mismatch(record: &Record<'_>, columns: &Columns) -> String {
 }
 
 /// pandas writes the header `0,1,2` for a frame without names. With fewer columns, that is too likely to be data.
-fn reject_numbered_header(record: &Record<'_>) -> Result<(), String> {
+fn reject_numbered_header(record: &Record<'_>) -> Result<(), TaskError> {
     let width = record.width();
     if width >= 3 && (0..width).all(|at| bare(&record.cells[at]) == at.to_string()) {
         let line = record.line;
-        return Err(format!(
+        return Err(TaskError::Sent(format!(
             "line {line} may be a header that numbers the columns: remove it, or write 0.0 if it is data"
-        ));
+        )));
     }
     Ok(())
 }

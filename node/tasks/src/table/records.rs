@@ -5,6 +5,7 @@ use std::io::Read as _;
 use csv::{ReaderBuilder, StringRecord, Terminator};
 
 use super::columns::COLUMNS_MAX;
+use crate::error::TaskError;
 
 /// Longest record: the reader takes eight bytes for each cell before the cells can be counted.
 const RECORD_BYTES_MAX: u64 = 64 * COLUMNS_MAX as u64;
@@ -52,7 +53,7 @@ impl<'a> Records<'a> {
     }
 
     /// Reads the records. Those after an error mean nothing.
-    pub(super) fn read(mut self) -> impl Iterator<Item = Result<Record<'a>, String>> {
+    pub(super) fn read(mut self) -> impl Iterator<Item = Result<Record<'a>, TaskError>> {
         // The reader would drop a second byte order mark uncounted.
         self.text = self.text.trim_start_matches('\u{feff}');
         let whole = self.text;
@@ -90,21 +91,21 @@ impl<'a> Records<'a> {
             }
             Ok(None)
         };
-        std::iter::from_fn(move || next().transpose())
+        std::iter::from_fn(move || next().map_err(TaskError::Sent).transpose())
     }
 }
 
 /// Checks that each quoted cell ends with its quote. Otherwise it has swallowed the rows up to the next one.
-fn check_quotes(mut source: &str, cells: &StringRecord) -> Result<(), String> {
+fn check_quotes(mut source: &str, cells: &StringRecord) -> Result<(), TaskError> {
     for (column, cell) in (1..).zip(cells) {
         let mut length = cell.len();
         if let Some(quoted) = source.strip_prefix('"') {
             let end = quoted.strip_prefix(&cell.trim_end().replace('"', "\"\""));
             if !end.is_some_and(|end| end.trim_start().starts_with('"')) {
-                return Err(format!(
+                return Err(TaskError::Sent(format!(
                     "column {column}: the quote is never closed at the end of a cell: close or remove it, and write a \
                      quote inside a cell twice"
-                ));
+                )));
             }
             length += 2 + cell.matches('"').count();
         }

@@ -124,8 +124,7 @@ impl<'a> Response<'a> {
         for (at, scores) in scores.into_iter().enumerate() {
             let class = classes.as_ref().map(|classes| classes[at].as_str());
             let unknown_categories = self.inputs.unknown_categories(&rows[at]);
-            let result =
-                self.classify(class, scores, unknown_categories.is_empty()).map_err(TaskError::Outputs)?;
+            let result = self.classify(class, scores, unknown_categories.is_empty())?;
             self.write(&ResponseRow { result, unknown_categories })?;
         }
         Ok(())
@@ -158,17 +157,24 @@ impl<'a> Response<'a> {
         class: Option<&str>,
         scores: &[f32],
         may_pass: bool,
-    ) -> Result<Classified<'a>, String> {
+    ) -> Result<Classified<'a>, TaskError> {
         let Outputs { labels, indices, verdict, .. } = self.outputs;
         let best = |count| top(scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
         let index = match class {
             Some(_) if labels.is_empty() => None,
             Some(class) => {
-                let unknown = || format!("it gave the class {}, which has no label", quoted(class));
+                let unknown =
+                    || TaskError::Outputs(format!("it gave the class {}, which has no label", quoted(class)));
                 Some(*indices.get(class).ok_or_else(unknown)?)
             }
             None if scores.len() == labels.len() => best(1).first().copied(),
-            None => return Err(format!("it gave {} scores for {} labels", scores.len(), labels.len())),
+            None => {
+                return Err(TaskError::Outputs(format!(
+                    "it gave {} scores for {} labels",
+                    scores.len(),
+                    labels.len()
+                )));
+            }
         };
         let label: Cow<'a, str> = match index {
             Some(index) => labels[index].as_str().into(),
@@ -187,7 +193,7 @@ impl<'a> Response<'a> {
             let is_confident = match (verdict.min_score, score) {
                 (None, _) => true,
                 (Some(min), Some(score)) => min <= score,
-                (Some(_), None) => return Err(format!("min_score {NO_PROBABILITIES}")),
+                (Some(_), None) => return Err(TaskError::Outputs(format!("min_score {NO_PROBABILITIES}"))),
             };
             let passes = may_pass && is_confident && verdict.ok.iter().any(|ok| *ok == label);
             self.all_pass &= passes;

@@ -73,7 +73,7 @@ impl Document {
         let top_k = whole(params, "top_k", TEXTS_MAX as u32)?.map(|count| count as usize);
         Ok(Self {
             element: tensor.bytes,
-            format: format(&content_type).map_err(invalid)?,
+            format: format(&content_type).map_err(|error| invalid(error.to_string()))?,
             content_type,
             top_k,
             threshold: number(params, "threshold")?,
@@ -88,38 +88,38 @@ impl Document {
     pub(crate) fn text(&self) -> Result<(String, Format), TaskError> {
         let elements =
             bytes_elements(&self.element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-        let text = decode(elements[0], &self.content_type).map_err(TaskError::Sent)?;
+        let text = decode(elements[0], &self.content_type)?;
         let format = self.format.unwrap_or_else(|| sniff(&text));
         Ok((text, format))
     }
 }
 
-fn format(content_type: &str) -> Result<Option<Format>, String> {
+fn format(content_type: &str) -> Result<Option<Format>, TaskError> {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     match essence.as_str() {
         name if UNSPECIFIC_TYPES.contains(&name) => Ok(None),
         name if name.ends_with("/json") || name.ends_with("+json") => Ok(Some(Format::Json)),
         name if name.starts_with("text/") => Ok(Some(Format::Plain)),
-        name if name.starts_with("image/") => Err(NO_IMAGES.to_owned()),
-        name => Err(format!(
+        name if name.starts_with("image/") => Err(TaskError::Sent(NO_IMAGES.to_owned())),
+        name => Err(TaskError::Sent(format!(
             "the content type {:?} is not supported: send application/json or text/plain",
             clipped(name, NAME_CHARS_MAX)
-        )),
+        ))),
     }
 }
 
-fn decode(bytes: &[u8], content_type: &str) -> Result<String, String> {
+fn decode(bytes: &[u8], content_type: &str) -> Result<String, TaskError> {
     // Line ends stay as they are, so that offsets refer to the text that was sent.
     match decode_document(bytes, content_type) {
-        Ok(text) if text.is_empty() => Err("the document is empty: send text".to_owned()),
+        Ok(text) if text.is_empty() => Err(TaskError::Sent("the document is empty: send text".to_owned())),
         Ok(text) => Ok(text.into_owned()),
         Err(_)
             if ImageFormat::of(bytes).is_some()
                 || OTHER_IMAGES.iter().any(|start| bytes.starts_with(start)) =>
         {
-            Err(NO_IMAGES.to_owned())
+            Err(TaskError::Sent(NO_IMAGES.to_owned()))
         }
-        Err(error) => Err(format!("the document {error}")),
+        Err(error) => Err(TaskError::Sent(format!("the document {error}"))),
     }
 }
 
@@ -186,14 +186,19 @@ mod tests {
         }
         assert_eq!(format("Text/Plain; charset=utf-8"), Ok(Some(Format::Plain)));
         assert_eq!(format("application/x-www-form-urlencoded"), Ok(None));
-        assert!(format("application/pdf").unwrap_err().contains("\"application/pdf\" is not supported"));
+        assert!(
+            format("application/pdf")
+                .unwrap_err()
+                .to_string()
+                .contains("\"application/pdf\" is not supported")
+        );
     }
 
     #[test]
     fn images_and_other_encodings_are_named() {
-        assert_eq!(decode(b"\x89PNG\r\n\x1a\n", "").unwrap_err(), NO_IMAGES);
+        assert_eq!(decode(b"\x89PNG\r\n\x1a\n", "").unwrap_err().to_string(), NO_IMAGES);
         assert_eq!(decode(b"BMW parts", "").unwrap(), "BMW parts");
-        assert!(decode(b"gr\xfcn", "").unwrap_err().contains("is not UTF-8"));
+        assert!(decode(b"gr\xfcn", "").unwrap_err().to_string().contains("is not UTF-8"));
         assert_eq!(decode(b"gr\xfcn", "text/plain; charset=\"iso-8859-1\"").unwrap(), "gr\u{fc}n");
         assert_eq!(decode("\u{fc}".as_bytes(), "application/json; charset=iso-8859-1").unwrap(), "\u{fc}");
     }

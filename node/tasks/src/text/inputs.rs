@@ -1,6 +1,6 @@
 //! Sequences of tokens as a model's input tensors. Pure.
 
-use lineside_node_repository::{Signature, settings::SettingError};
+use lineside_node_repository::{LoadError, Signature, settings::SettingError};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{Datatype, Tensor, TensorSpec};
 
@@ -55,7 +55,10 @@ impl Inputs {
     /// The model has an input that texts do not fill, or none for tokens.
     pub(super) fn new(signature: &Signature, key: &'static str) -> Result<Self, SettingError> {
         let wrong = |reason: String| SettingError::new(key, reason);
-        let specs = signature.inputs.iter().map(|spec| Ok((role(spec).map_err(wrong)?, spec.clone())));
+        let specs = signature
+            .inputs
+            .iter()
+            .map(|spec| Ok((role(spec).map_err(|error| wrong(error.to_string()))?, spec.clone())));
         let specs = specs.collect::<Result<Vec<_>, SettingError>>()?;
         let Some((_, ids)) = specs.iter().find(|(role, _)| *role == Role::Ids) else {
             return Err(wrong(format!("the model has no input {INPUT_IDS}: it takes no texts")));
@@ -105,27 +108,29 @@ impl Inputs {
     }
 }
 
-fn role(TensorSpec { name, datatype, shape }: &TensorSpec) -> Result<Role, String> {
+fn role(TensorSpec { name, datatype, shape }: &TensorSpec) -> Result<Role, LoadError> {
     if name.starts_with(CACHE_INPUTS) {
         return match shape[..] {
             [_, heads @ (1..), ..0, width @ (1..)] => {
                 Ok(Role::Cache { heads: heads.unsigned_abs(), width: width.unsigned_abs() })
             }
-            _ => {
-                Err(format!("the input {name} has the shape {shape:?}: export the model without a KV cache"))
-            }
+            _ => Err(LoadError::Settings(format!(
+                "the input {name} has the shape {shape:?}: export the model without a KV cache"
+            ))),
         };
     }
     let Some((_, role)) = TOKEN_INPUTS.iter().find(|(known, _)| known == name) else {
         let known = TOKEN_INPUTS.map(|(name, _)| name).join(", ");
-        return Err(format!(
+        return Err(LoadError::Settings(format!(
             "the model has an input {name:?}: the supported inputs are {known}, {CACHE_INPUTS}*"
-        ));
+        )));
     };
     if matches!(datatype, Datatype::Int64 | Datatype::Int32) && matches!(shape.len(), 0 | 2) {
         Ok(*role)
     } else {
-        Err(format!("the input {name} is {datatype} {shape:?}: texts need INT64 or INT32 [-1, -1]"))
+        Err(LoadError::Settings(format!(
+            "the input {name} is {datatype} {shape:?}: texts need INT64 or INT32 [-1, -1]"
+        )))
     }
 }
 

@@ -146,7 +146,7 @@ impl TextSettings<'_> {
                      transformers as t; t.AutoTokenizer.from_pretrained('.').save_pretrained('.')\""
                 )
             });
-            SettingError::new(self.keys.tokenizer, reason + &hint.unwrap_or_default())
+            SettingError::new(self.keys.tokenizer, format!("{reason}{}", hint.unwrap_or_default()))
         })
     }
 

@@ -82,7 +82,7 @@ impl TestModel {
 
     pub(crate) fn load(&self) -> Result<Tasks, String> {
         let (root, file) = (fs::canonicalize(self.home.path()).unwrap(), Path::new("m/model.toml"));
-        let (_, mut settings) = Source::read(&root, file, schema())?;
+        let (_, mut settings) = Source::read(&root, file, schema()).map_err(|error| error.to_string())?;
         let folder = Folder::new(&root, &root.join("m/model.onnx"), file).unwrap();
         imply_task(&mut settings, &self.signature, &folder, &self.graph);
         let tasks = Tasks::new(&settings, &self.signature, &folder, &self.graph);

@@ -5,7 +5,7 @@
 
 mod overrides;
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use lineside_node_runtime::backend::guarded;
 use tokenizers::{Encoding, Model as _, ModelWrapper, PostProcessor as _, Token, Tokenizer};
 use unicode_normalization_alignments::char::is_combining_mark;
@@ -14,6 +14,7 @@ use super::{
     files::{TokenName, TokenizerConfig},
     settings::{Side, TextSettings},
 };
+use crate::error::TaskError;
 
 /// Longest text, in bytes. It is truncated only after all of it has been tokenized, for which a byte takes up to some
 /// hundred bytes.
@@ -72,7 +73,7 @@ impl TextTokenizer {
         file: &str,
         settings: &TextSettings<'_>,
         config: &TokenizerConfig,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, LoadError> {
         let tokens_max = settings.tokens_max();
         call(|| {
             let mut tokenizer = Tokenizer::from_bytes(file)?;
@@ -107,13 +108,14 @@ impl TextTokenizer {
                 tokenizer,
             })
         })
+        .map_err(LoadError::settings)
     }
 
     /// The sequence of a text or a pair, and whether it was truncated.
     ///
     /// # Errors
     /// See [`Self::ids`].
-    pub(crate) fn encode(&self, text: &str, pair: Option<&str>) -> Result<(Sequence, bool), String> {
+    pub(crate) fn encode(&self, text: &str, pair: Option<&str>) -> Result<(Sequence, bool), TaskError> {
         let pair = pair.map(|pair| self.ids(pair)).transpose()?;
         self.sequence(&self.ids(text)?, pair.as_deref(), self.truncation_side)
     }
@@ -122,13 +124,13 @@ impl TextTokenizer {
     ///
     /// # Errors
     /// It is too long, or the tokenizer has no token for a part of it.
-    pub(crate) fn ids(&self, text: &str) -> Result<Vec<u32>, String> {
+    pub(crate) fn ids(&self, text: &str) -> Result<Vec<u32>, TaskError> {
         check_size(text)?;
         call(|| Ok(self.tokenizer.encode_fast(text, false)?.get_ids().to_vec()))
     }
 
     /// Like [`Self::ids`], with the span of each token.
-    pub(crate) fn spans(&self, text: &str) -> Result<(Vec<u32>, Vec<Span>), String> {
+    pub(crate) fn spans(&self, text: &str) -> Result<(Vec<u32>, Vec<Span>), TaskError> {
         check_size(text)?;
         let encoding = call(|| self.tokenizer.encode_char_offsets(text, false))?;
         let subword_prefix = match self.tokenizer.get_model() {
@@ -162,13 +164,13 @@ impl TextTokenizer {
         first: &[u32],
         second: Option<&[u32]>,
         side: Side,
-    ) -> Result<(Sequence, bool), String> {
+    ) -> Result<(Sequence, bool), TaskError> {
         let room = self.room(second.is_some());
         if room == 0 {
-            return Err(format!(
+            return Err(TaskError::Sent(format!(
                 "special tokens fill all {} tokens of a pair: raise max_tokens",
                 self.tokens_max
-            ));
+            )));
         }
         let lengths = (first.len(), second.map_or(0, <[u32]>::len));
         let kept = longest_first(lengths, room);
@@ -183,12 +185,12 @@ impl TextTokenizer {
     ///
     /// # Errors
     /// An id is not in the vocabulary or, with `check_special`, the special tokens are missing.
-    pub(crate) fn given(&self, ids: &[u32], check_special: bool) -> Result<(Sequence, bool), String> {
+    pub(crate) fn given(&self, ids: &[u32], check_special: bool) -> Result<(Sequence, bool), TaskError> {
         if let Some(id) = ids.iter().find(|id| self.vocabulary <= **id) {
-            return Err(format!(
+            return Err(TaskError::Sent(format!(
                 "it holds the token {id}, of a vocabulary of {}, {FOREIGN_IDS}",
                 self.vocabulary
-            ));
+            )));
         }
         if !check_special {
             let kept = truncated(ids, self.tokens_max, Side::Right);
@@ -196,10 +198,10 @@ impl TextTokenizer {
         }
         match ids.strip_circumfix(&self.leading[..], &self.trailing[..]) {
             Some(text) => self.sequence(text, None, self.truncation_side),
-            None => Err(format!(
+            None => Err(TaskError::Sent(format!(
                 "it lacks this model's special tokens, {:?} before the text and {:?} after it, {FOREIGN_IDS}",
                 self.leading, self.trailing
-            )),
+            ))),
         }
     }
 
@@ -211,7 +213,7 @@ impl TextTokenizer {
     }
 
     /// How many of a sequence's first tokens belong to this prompt.
-    pub(crate) fn prompt_length(&self, prompt: &str) -> Result<usize, String> {
+    pub(crate) fn prompt_length(&self, prompt: &str) -> Result<usize, TaskError> {
         // Sentence Transformers tokenizes the prompt alone, and takes off one special token at its end.
         let (sequence, _) = self.encode(prompt, None)?;
         Ok(sequence.ids.len() - usize::from(!self.trailing.is_empty()))
@@ -272,17 +274,20 @@ fn encoding(ids: &[u32], type_id: u32) -> Encoding {
     Encoding::from_tokens(ids.iter().map(|id| Token::new(*id, String::new(), (0, 0))).collect(), type_id)
 }
 
-fn check_size(text: &str) -> Result<(), String> {
+fn check_size(text: &str) -> Result<(), TaskError> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(format!("it has {} bytes: at most {TEXT_BYTES_MAX} are allowed", text.len()));
+        return Err(TaskError::Sent(format!(
+            "it has {} bytes: at most {TEXT_BYTES_MAX} are allowed",
+            text.len()
+        )));
     }
     Ok(())
 }
 
 /// Calls the library, which panics on some files.
-fn call<T>(work: impl FnOnce() -> tokenizers::Result<T>) -> Result<T, String> {
-    let result = guarded(work).and_then(|result| result.map_err(|error| error.to_string()));
-    result.map_err(|reason| clipped(&reason, ERROR_CHARS_MAX))
+fn call<T>(work: impl FnOnce() -> tokenizers::Result<T>) -> Result<T, TaskError> {
+    let result = guarded(work).unwrap_or_else(|panic| Err(panic.into()));
+    result.map_err(|error| TaskError::Sent(clipped(&error.to_string(), ERROR_CHARS_MAX)))
 }
 
 #[cfg(test)]
@@ -326,7 +331,13 @@ mod tests {
         let (own, is_truncated) = tokenizer.given(&[2, 4, 5, 4, 3], true).unwrap();
         assert_eq!((own.ids, is_truncated), (vec![2, 4, 5, 3], true));
         for foreign in [&[4, 5][..], &[2, 4], &[2, 99, 3], &[]] {
-            assert!(tokenizer.given(foreign, true).unwrap_err().contains("check_embedding_ctx_length=False"));
+            assert!(
+                tokenizer
+                    .given(foreign, true)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("check_embedding_ctx_length=False")
+            );
         }
         assert_eq!(tokenizer.given(&[4, 5], false).unwrap().0.ids, [4, 5]);
     }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{
+    DownCause,
     error::CameraError,
     video::{FrameInfo, Video},
 };
@@ -46,7 +47,9 @@ impl FreeRun {
             !self.ignores_timestamps && self.frames >= FRAMES_MIN && !SOUND_PACE.contains(&pace);
         match judged {
             Err(error) if error != CameraError::Lagging && !self.video.needs_restart() => Err(error),
-            Err(_) if is_clock_wrong => Err(CameraError::Down(CameraError::WRONG_CLOCK.to_owned())),
+            Err(_) if is_clock_wrong => {
+                Err(CameraError::Down(DownCause::WrongClock, CameraError::WRONG_CLOCK.to_owned()))
+            }
             Err(_) => Err(CameraError::Lagging),
             Ok(exposed) => Ok(exposed),
         }
@@ -77,7 +80,7 @@ mod tests {
         for pace in [0.1, 0.5, 8.0] {
             assert_eq!(
                 error_at(pace),
-                Some(CameraError::Down(CameraError::WRONG_CLOCK.to_owned())),
+                Some(CameraError::Down(DownCause::WrongClock, CameraError::WRONG_CLOCK.to_owned())),
                 "{pace}"
             );
         }

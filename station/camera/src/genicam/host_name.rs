@@ -2,10 +2,9 @@
 
 use std::{net::IpAddr, pin::pin, time::Duration};
 
-use lineside_station_genicam::NOT_OPENED;
 use tokio::{net::lookup_host, time::timeout};
 
-use crate::error::CameraError;
+use crate::{DownCause, error::CameraError};
 
 /// Time between two discoveries while the DNS is silent.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +20,7 @@ pub(super) async fn connect_or_look_up(
     let mut address = pin!(address);
     loop {
         let error = connect(None).await;
-        if !matches!(&error, CameraError::Down(why) if why.starts_with(NOT_OPENED)) {
+        if !matches!(error, CameraError::Down(DownCause::NotOpened, _)) {
             return error;
         }
         match timeout(DISCOVERY_INTERVAL, &mut address).await {
@@ -55,7 +54,7 @@ mod tests {
         let connect = async |address: Option<IpAddr>| match address {
             Some(_) => CameraError::Frozen,
             None if start.elapsed().as_secs() >= switched_on_s => CameraError::Stalled,
-            None => CameraError::Down(NOT_OPENED.to_owned()),
+            None => CameraError::Down(DownCause::NotOpened, String::new()),
         };
         let address = async {
             sleep(Duration::from_secs(lookup_s)).await;

@@ -6,7 +6,7 @@ use std::{
         fd::OwnedFd,
         unix::{net, process::CommandExt as _},
     },
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     thread,
     time::Duration,
 };
@@ -68,7 +68,7 @@ impl<'a> Process<'a> {
         let patience = if settings.role == Role::Standby { Duration::ZERO } else { RELEASE_TIMEOUT };
         let spawn = async || {
             let (ours, theirs) = net::UnixStream::pair()?;
-            let mut command = Command::from(lineside_disk::own_command(SUBCOMMAND)?);
+            let mut command = lineside_disk::own_command(SUBCOMMAND)?;
             command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
             ours.set_nonblocking(true)?;
             let mut socket = BufReader::new(UnixStream::from_std(ours)?);
@@ -84,7 +84,7 @@ impl<'a> Process<'a> {
                 shared,
             })
         };
-        spawn().await.map_err(|error| CameraError::Down(format!("cannot start its process: {error}")))
+        spawn().await.map_err(|error| CameraError::down(format!("cannot start its process: {error}")))
     }
 
     /// Waits until the camera acquires, and returns the remedy for incomplete frames and the size of a frame.
@@ -107,7 +107,7 @@ impl<'a> Process<'a> {
     /// The next message with its file, unless that is a failure. Cancel safe.
     async fn receive(&mut self) -> Result<(Message, BytesMut), CameraError> {
         let why = match timeout_at(self.hangs_at, self.read()).await {
-            Ok(Ok((Message::Failed(why), _))) => why,
+            Ok(Ok((Message::Failed(failure), _))) => return Err(failure.into()),
             Ok(Ok(received)) => {
                 self.hangs_at = Instant::now() + SILENCE_MAX;
                 self.shared.feed().watchdog.set_due((Instant::now() + OVERDUE_MIN).into_std());
@@ -127,7 +127,7 @@ impl<'a> Process<'a> {
             }
             Err(_) => "its process hangs".to_owned(),
         };
-        Err(CameraError::Down(why))
+        Err(CameraError::down(why))
     }
 
     async fn read(&mut self) -> io::Result<(Message, BytesMut)> {
@@ -175,7 +175,7 @@ impl Link for Process<'_> {
                     return Ok(Event::Frame { frame, timestamp, lost });
                 }
                 (Message::Incomplete, _) => return Ok(Event::Incomplete),
-                (Message::Rejected(why), _) => return Ok(Event::Rejected(why)),
+                (Message::Rejected(why), _) => return Ok(Event::Rejected(why.to_string())),
                 (Message::Started { .. } | Message::Found(_) | Message::Alive | Message::Failed(_), _) => {}
             }
         }

@@ -177,11 +177,11 @@ impl<'a, L: Link> SoftwareTrigger<'a, L> {
 }
 
 fn down(why: &str) -> CameraError {
-    CameraError::Down(why.to_owned())
+    CameraError::down(why)
 }
 
 fn rejected(why: &str) -> CameraError {
-    CameraError::Down(format!(
+    CameraError::down(format!(
         "it does not take a software trigger ({why}); check its cable and its power. If it never does, use a trigger \
          wire or camera_trigger = \"free-run\""
     ))
@@ -194,7 +194,7 @@ fn ignored(since_frame: Duration) -> CameraError {
             "it sent no frame for a trigger within camera_timeout; check its cable and the exposure time",
         );
     }
-    CameraError::Down(format!(
+    CameraError::down(format!(
         "it sent no frame for a trigger {} ms after the frame before; some cameras need 200 ms, so leave more time \
          between parts",
         since_frame.as_millis()

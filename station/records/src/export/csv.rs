@@ -4,8 +4,7 @@
 //! text gets a leading apostrophe.
 
 use crate::Record;
-use lineside_wire::display::one_line;
-use lineside_wire::time;
+use lineside_wire::{display::one_line, time};
 
 /// The media type of the file.
 pub const CONTENT_TYPE: &str = "text/csv; charset=utf-8";

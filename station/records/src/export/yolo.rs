@@ -4,8 +4,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use crate::{Record, Verdict};
-use lineside_wire::display::one_line;
-use lineside_wire::fnv1a;
+use lineside_wire::{display::one_line, fnv1a};
 use serde_json::Value;
 
 use crate::export::label::{Labelled, LabelledBy, Model, Unlabelled, decided, name_of};

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use lineside_node::{DecodedImage, OfflineSession, Sha256};
+use lineside_node::{DecodedImage, OfflineSession, Sha256, TaskError};
 use lineside_teach::{
     Backbone, Contrast, Example, Examples, Label, Layout, Lesson, MatcherInputs, Measurements, Plan, Region,
     Runner, graphs, typical_size,
@@ -25,7 +25,7 @@ use crate::{
     Error, Progress,
     error::first,
     image_limits::Section,
-    store::{Store, unwritable},
+    store::{Store, StoreError, unwritable},
     workers,
 };
 
@@ -116,7 +116,9 @@ impl Teacher<'_> {
         let look = |(): &mut (), at: usize| {
             Ok(store
                 .image(&all[at])
-                .and_then(|file| decode(file, region, bit_depth))
+                .and_then(|file| {
+                    decode(file, region, bit_depth).map_err(|error| StoreError::Unreadable(error.to_string()))
+                })
                 .map(|(image, warning)| ((image.size(), image.measures()), warning)))
         };
         let looks = workers::for_each((&mut *self.progress, "checking"), all.len(), || Ok(()), look)?;
@@ -134,7 +136,7 @@ impl Teacher<'_> {
                     // The report names only the first few.
                     let line = format!("left out {}: {reason}", example.name);
                     self.progress.stage(&printable(&line));
-                    examples.reject(&example.sha256, reason);
+                    examples.reject(&example.sha256, reason.to_string());
                 }
             }
         }
@@ -247,7 +249,7 @@ fn decode(
     file: Bytes,
     station_region: Option<Region>,
     bit_depth: Option<u8>,
-) -> Result<(DecodedImage, Option<&'static str>), String> {
+) -> Result<(DecodedImage, Option<&'static str>), TaskError> {
     let mut image = DecodedImage::decode(file)?;
     let warning = image.region_warning();
     if let Some(region) = station_region {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use lineside_node::DecodedImage;
+use lineside_node::{DecodedImage, TaskError};
 use lineside_records::{Record, RecordId, Verdict};
 use lineside_wire::{Parameter, Parameters};
 use serde::{Deserialize, Serialize};
@@ -91,13 +91,13 @@ impl Setup {
     async fn run(&self, runner: &Runner, image: &Bytes) -> Run {
         match as_inspected(image.clone(), self.region) {
             Ok(image) => runner.run(&image).await,
-            Err(why) => Run::failed(why),
+            Err(why) => Run::failed(why.to_string()),
         }
     }
 }
 
 /// What the model gets of an image: all of it, or its station's region.
-pub fn as_inspected(image: Bytes, region: Option<[u32; 4]>) -> Result<Bytes, String> {
+pub fn as_inspected(image: Bytes, region: Option<[u32; 4]>) -> Result<Bytes, TaskError> {
     match region {
         Some(region) => DecodedImage::decode(image)?.region_file(region),
         None => Ok(image),

@@ -96,11 +96,13 @@ impl Store {
     }
 
     /// Reads an image, or says why it cannot.
-    pub fn image(&self, example: &Example) -> Result<Bytes, String> {
+    pub fn image(&self, example: &Example) -> Result<Bytes, StoreError> {
         let path = self.directory.join("images").join(checked(&example.sha256)?);
         match lineside_disk::read(&path, IMAGE_BYTES_MAX) {
-            Ok(image) => image.map(Bytes::from).ok_or_else(|| "its copy has been deleted".to_owned()),
-            Err(error) => Err(format!("its copy cannot be read: {error}")),
+            Ok(image) => image
+                .map(Bytes::from)
+                .ok_or_else(|| StoreError::Missing("its copy has been deleted".to_owned())),
+            Err(error) => Err(StoreError::Unreadable(format!("its copy cannot be read: {error}"))),
         }
     }
 
@@ -111,7 +113,7 @@ impl Store {
     }
 
     /// The set of the model with this hash, or why there is none.
-    pub fn load(&self, model_sha256: &str) -> Result<TeachingSet, String> {
+    pub fn load(&self, model_sha256: &str) -> Result<TeachingSet, StoreError> {
         read_set(&self.directory.join(format!("{}.json", checked(model_sha256)?)))
     }
 
@@ -154,21 +156,34 @@ pub fn unwritable(path: &Path, error: &io::Error) -> Error {
     Error::new(format!("cannot write {}", path.display()), error, remedy)
 }
 
-fn read_set(path: &Path) -> Result<TeachingSet, String> {
+/// Why a teaching set or one of its images cannot be loaded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    /// The file is not there.
+    #[error("{0}")]
+    Missing(String),
+    /// It cannot be read, is damaged, or is of a later release.
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+fn read_set(path: &Path) -> Result<TeachingSet, StoreError> {
     let name = path.display();
     let json = lineside_disk::read(path, SET_BYTES_MAX)
-        .map_err(|error| format!("{name} cannot be read: {error}"))?;
-    match serde_json::from_slice(&json.ok_or_else(|| format!("there is no file {name}"))?) {
+        .map_err(|error| StoreError::Unreadable(format!("{name} cannot be read: {error}")))?;
+    match serde_json::from_slice(
+        &json.ok_or_else(|| StoreError::Missing(format!("there is no file {name}")))?,
+    ) {
         Ok(set @ TeachingSet { format: FORMAT, .. }) => Ok(set),
-        Ok(_) => Err(format!("{name} was written by a newer release")),
-        Err(error) => Err(format!("{name} is damaged: {error}")),
+        Ok(_) => Err(StoreError::Unreadable(format!("{name} was written by a newer release"))),
+        Err(error) => Err(StoreError::Unreadable(format!("{name} is damaged: {error}"))),
     }
 }
 
 /// A hash from a file or a peer becomes part of a path.
-fn checked(sha256: &str) -> Result<&str, String> {
+fn checked(sha256: &str) -> Result<&str, StoreError> {
     let is_hash = sha256.len() == 64 && sha256.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_hash.then_some(sha256).ok_or_else(|| "its hash is not known".to_owned())
+    is_hash.then_some(sha256).ok_or_else(|| StoreError::Unreadable("its hash is not known".to_owned()))
 }
 
 #[cfg(test)]
@@ -216,7 +231,7 @@ mod tests {
         drop(store);
 
         let store = open();
-        assert!(store.load(&model).unwrap_err().contains("damaged"));
+        assert!(store.load(&model).unwrap_err().to_string().contains("damaged"));
         assert!(store.image(&taught).is_ok());
     }
 }

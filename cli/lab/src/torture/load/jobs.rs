@@ -3,6 +3,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use anyhow::bail;
 use tokio::time::{Instant, error::Elapsed, sleep, timeout};
 
 use super::Shared;
@@ -77,14 +78,14 @@ async fn submit(http: &mut Http, number: u32) -> Option<Receipt> {
     Some(Receipt { path: path.to_owned(), is_replicated: response.json()["durability"] == "cluster" })
 }
 
-async fn wait_for_result(http: &mut Http, number: u32, path: &str, until: Instant) -> Result<(), String> {
+async fn wait_for_result(http: &mut Http, number: u32, path: &str, until: Instant) -> anyhow::Result<()> {
     loop {
         let last = match http.get(path).await {
             Ok(response) if response.status == 200 => {
                 let job = response.json();
                 match job["status"].as_str() {
                     Some("succeeded") if job["output"]["sum"] == f64::from(number + 1) => return Ok(()),
-                    Some("succeeded" | "failed" | "canceled") => return Err(job.to_string()),
+                    Some("succeeded" | "failed" | "canceled") => bail!("{job}"),
                     _ => job.to_string(),
                 }
             }
@@ -92,7 +93,7 @@ async fn wait_for_result(http: &mut Http, number: u32, path: &str, until: Instan
             Err(error) => error.to_string(),
         };
         if until <= Instant::now() {
-            return Err(last);
+            bail!(last);
         }
         sleep(INTERVAL).await;
     }

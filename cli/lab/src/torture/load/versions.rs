@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 use lineside_client::{AskError, Client};
 use lineside_distribution::Manifest;
 use lineside_member::{Push, PushError};
@@ -97,12 +97,12 @@ pub(super) async fn run(shared: Arc<Shared>, admin: Client, changes: Vec<Change>
         return shared.tally().forbid("MODEL_NOT_SERVED", what);
     }
     if let Err(what) = check_responses(&shared, newest).await {
-        shared.tally().forbid("WRONG_VERSION", what);
+        shared.tally().forbid("WRONG_VERSION", what.to_string());
     }
 }
 
 /// Checks with real requests which version responds, since the member list shows only what nodes report.
-async fn check_responses(shared: &Shared, newest: u64) -> Result<(), String> {
+async fn check_responses(shared: &Shared, newest: u64) -> anyhow::Result<()> {
     let inference = Inference { model: PUSHED_MODEL, ..Inference::sum([0.0; 2], [0.0; 2]) };
     let routes = Protocol::ALL
         .into_iter()
@@ -115,18 +115,18 @@ async fn check_responses(shared: &Shared, newest: u64) -> Result<(), String> {
             && (version != Some(newest) || values != [newest as f32; 2])
         {
             let node = shared.name(&node);
-            return Err(format!(
+            bail!(
                 "{PUSHED_MODEL} version {newest} should respond, but {node} returned {values:?} as version {version:?}"
-            ));
+            );
         }
     }
     Ok(())
 }
 
 /// Tries the members in turn until one has made the change.
-async fn apply(admin: &Client, change: Change) -> Result<(), String> {
+async fn apply(admin: &Client, change: Change) -> anyhow::Result<()> {
     let push = if change.action == Action::Push {
-        Some(version_to_push(change.version).map_err(|error| format!("{error:#}"))?)
+        Some(version_to_push(change.version).map_err(|error| anyhow!("{error:#}"))?)
     } else {
         None
     };
@@ -158,10 +158,10 @@ async fn apply(admin: &Client, change: Change) -> Result<(), String> {
                 return Ok(());
             }
             Attempt::Unknown(why) => why,
-            Attempt::Rejected(why) => return Err(format!("{name}: {why}")),
+            Attempt::Rejected(why) => bail!("{name}: {why}"),
         };
         if until <= Instant::now() {
-            return Err(format!("{name}: {why}"));
+            bail!("{name}: {why}");
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -224,7 +224,7 @@ async fn roll_back(admin: &Client, version: u64, to: u64, row: &MemberRow) -> At
 
 /// Waits until every gateway sees every node serve only this version. On timeout, returns what the gateways see
 /// instead.
-async fn wait_until_served(shared: &Shared, version: u64) -> Result<(), String> {
+async fn wait_until_served(shared: &Shared, version: u64) -> anyhow::Result<()> {
     let until = Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
         let mut others = Vec::new();
@@ -239,7 +239,7 @@ async fn wait_until_served(shared: &Shared, version: u64) -> Result<(), String> 
         }
         if until <= Instant::now() {
             others.dedup();
-            return Err(others.join(", "));
+            bail!(others.join(", "));
         }
         sleep(RETRY_INTERVAL).await;
     }

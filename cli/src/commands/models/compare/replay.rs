@@ -47,7 +47,7 @@ pub(in crate::commands::models) fn for_member(
             Order::Heatmap { record, setup } => {
                 let failed = |why: String| Failure::new(Exit::Failure, why, "", "");
                 let image = source.image(&source.get(&record).await?).await?;
-                let image = as_inspected(image, setup.region).map_err(failed)?;
+                let image = as_inspected(image, setup.region).map_err(|error| failed(error.to_string()))?;
                 let (runner, _) = Box::pin(replayer.load("heatmap", &setup)).await?;
                 output::json(&runner.predict(&image, with_heatmap()).await.map_err(failed)?.0)?;
             }

@@ -211,7 +211,7 @@ impl<'a> Repositories<'a> {
 fn read(path: &Path, serving: Option<&Files>) -> Result<(Files, Vec<String>), Failure> {
     let unusable =
         |why: String| Failure::new(Exit::Failure, format!("{} does not load", path.display()), why, "");
-    let LocalVersion { mut files, .. } = local_version(path).map_err(unusable)?;
+    let LocalVersion { mut files, .. } = local_version(path).map_err(|error| unusable(error.to_string()))?;
     let Some(serving) = serving else { return Ok((files, Vec::new())) };
     let manifest = Manifest::of_files(serving).map_err(|error| unusable(error.to_string()))?;
     let own: Vec<_> = files.keys().map(String::as_str).collect();

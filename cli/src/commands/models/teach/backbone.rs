@@ -3,6 +3,7 @@
 
 use std::{fs, path::Path};
 
+use anyhow::anyhow;
 use lineside_hub::Selection;
 use lineside_install::cache_directory;
 use lineside_node::Sha256;
@@ -59,11 +60,11 @@ pub(super) fn read(given: Option<&Path>, uploaded: &Path, format: Format) -> Res
     read_verified(&file).map_err(|why| unusable(&file, why))
 }
 
-fn read_verified(file: &Path) -> Result<Vec<u8>, String> {
+fn read_verified(file: &Path) -> anyhow::Result<Vec<u8>> {
     match lineside_disk::read(file, Backbone::BYTES) {
         Ok(Some(bytes)) if Sha256::of(&bytes) == Backbone::SHA256 => Ok(bytes),
-        Ok(Some(_)) => Err(format!("its SHA-256 is not {}", Backbone::SHA256)),
-        Ok(None) => Err("there is no such file".to_owned()),
-        Err(error) => Err(error.to_string()),
+        Ok(Some(_)) => Err(anyhow!("its SHA-256 is not {}", Backbone::SHA256)),
+        Ok(None) => Err(anyhow!("there is no such file")),
+        Err(error) => Err(error.into()),
     }
 }

@@ -3,8 +3,7 @@
 use std::{collections::BTreeMap, time::SystemTime};
 
 use lineside_gateway_core::{inference::FinishedGeneration, transport::headers::new_request_id};
-use lineside_wire::time::since_epoch;
-use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
+use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall, time::since_epoch};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -22,6 +22,20 @@ const LASTING_METHODS: [&str; 7] = [
 /// A rate in requests per second, and a burst.
 type Quota = (f64, u32);
 
+/// How a key would exceed its caller's own.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Excess {
+    /// It has more methods or models, or is not local-only.
+    #[error("{0}")]
+    Rights(String),
+    /// It expires later.
+    #[error("{0}")]
+    Lifetime(String),
+    /// It has a higher rate limit.
+    #[error("{0}")]
+    Rate(String),
+}
+
 /// The bounds of the keys that one caller manages.
 pub struct Delegation {
     /// The caller's key. `None` for an admin's certificate, which has no bounds.
@@ -81,8 +95,8 @@ impl Delegation {
     /// Fills in a request's defaults. Also returns the key's expiry, in seconds since 1970.
     ///
     /// # Errors
-    /// The key's rights would exceed the caller's. The message explains how.
-    pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), String> {
+    /// The key's rights would exceed the caller's.
+    pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), Excess> {
         let KeyRequest { name, methods, models, lifetime, rate, burst, local_only } = request;
         let own = self.own.as_deref();
         let mut methods = KeyMethods::from(methods);
@@ -110,13 +124,13 @@ impl Delegation {
     }
 
     /// # Errors
-    /// The key's rights exceed the caller's. The message explains how.
-    pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), String> {
+    /// The key's rights exceed the caller's.
+    pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), Excess> {
         self.check_rights(&row.models, &row.methods, self.limit_of(row))?;
         // A login is shorter than nearly every key, and must be able to revoke one that leaked.
         let own_expiry = self.own.as_ref().and_then(|own| own.expires).filter(|_| !self.is_login);
         if own_expiry.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
-            return Err("it expires later than the caller's key".to_owned());
+            return Err(Excess::Lifetime("it expires later than the caller's key".to_owned()));
         }
         Ok(())
     }
@@ -124,8 +138,8 @@ impl Delegation {
     /// Checks that the caller could create this key, both as it is and with the new `limit`.
     ///
     /// # Errors
-    /// The key's rights exceed the caller's. The message explains how.
-    pub fn may_update(&self, row: &ApiKeyRow, limit: Option<KeyLimit>) -> Result<(), String> {
+    /// The key's rights exceed the caller's.
+    pub fn may_update(&self, row: &ApiKeyRow, limit: Option<KeyLimit>) -> Result<(), Excess> {
         self.check_rights(&row.models, &row.methods, self.limit_of(row))?;
         self.check_rights(&row.models, &row.methods, limit)?;
         self.check_expiry(&row.methods, row.expires.unwrap_or(u64::MAX))
@@ -140,16 +154,16 @@ impl Delegation {
         self.keys.limit(*own.id, KeyLimit::of_whole(own.rate, own.burst))
     }
 
-    fn check_expiry(&self, methods: &KeyMethods, end: u64) -> Result<(), String> {
+    fn check_expiry(&self, methods: &KeyMethods, end: u64) -> Result<(), Excess> {
         let Some(latest) = self.latest_expiry(methods).filter(|latest| *latest < end) else { return Ok(()) };
         let left = latest.saturating_sub(self.now);
         Err(if self.lacks_passphrase() {
-            format!(
+            Excess::Lifetime(format!(
                 "it must expire with the login, within {left} s, because the CA key has a passphrase that \
                  `lineside login` was not given"
-            )
+            ))
         } else {
-            format!("with these methods it must expire within {left} s")
+            Excess::Lifetime(format!("with these methods it must expire within {left} s"))
         })
     }
 
@@ -172,23 +186,25 @@ impl Delegation {
         models: &[String],
         methods: &KeyMethods,
         requested: Option<KeyLimit>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Excess> {
         let Some(own) = &self.own else { return Ok(()) };
         // A `*` in an entry is matched as text, and so only by a `*` of the caller's.
         if let Some(entry) = methods.patterns.iter().find(|entry| !own.methods.allows(entry)) {
-            return Err(format!("the caller may not call {entry:?}"));
+            return Err(Excess::Rights(format!("the caller may not call {entry:?}")));
         }
         if let Some(pattern) = models.iter().find(|pattern| !covers_models(own, pattern)) {
-            return Err(format!("the caller may not use the models {pattern:?}"));
+            return Err(Excess::Rights(format!("the caller may not use the models {pattern:?}")));
         }
         if own.methods.local_only && !methods.local_only {
-            return Err("the caller is local-only, and this key is not".to_owned());
+            return Err(Excess::Rights("the caller is local-only, and this key is not".to_owned()));
         }
         let (own_quota, requested) = (self.own_limit().map(quota), requested.map(quota));
         let Some((rate, burst)) = own_quota.or(self.default_quota) else { return Ok(()) };
         // A key without a limit of its own has that of each gateway, which can be higher.
         if requested.map_or(own_quota.is_some(), |requested| rate < requested.0 || burst < requested.1) {
-            return Err(format!("the caller is limited to a rate of {rate} and a burst of {burst}"));
+            return Err(Excess::Rate(format!(
+                "the caller is limited to a rate of {rate} and a burst of {burst}"
+            )));
         }
         Ok(())
     }
@@ -337,7 +353,7 @@ mod tests {
         let locked = login.with_ca_locked(true);
         assert_eq!(locked.order(key_request(&["infer"])).unwrap().1, NOW + HOUR);
         let lasting = KeyRequest { lifetime: Some(Duration::from_secs(2 * HOUR)), ..key_request(&["infer"]) };
-        assert!(locked.order(lasting).unwrap_err().contains("passphrase"));
+        assert!(locked.order(lasting).unwrap_err().to_string().contains("passphrase"));
         let trusted = Delegation { has_passphrase: true, ..locked };
         assert_eq!(trusted.order(key_request(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
     }

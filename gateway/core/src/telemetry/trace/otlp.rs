@@ -15,8 +15,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use lineside_disk::FileWorker;
 use lineside_http::{ClientOptions, HttpClient, Url};
-use lineside_wire::NodeId;
-use lineside_wire::time::since_epoch;
+use lineside_wire::{NodeId, time::since_epoch};
 use prost::Message;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -98,7 +97,11 @@ async fn export(
     };
     let mut pauses = RETRY_AFTER.into_iter();
     loop {
-        let request = client.post(url.clone(), options)?.timeout(EXPORT_TIMEOUT).headers(headers.clone());
+        let request = client
+            .post(url.clone(), options)
+            .map_err(|error| error.to_string())?
+            .timeout(EXPORT_TIMEOUT)
+            .headers(headers.clone());
         let request = request.header(header::CONTENT_TYPE, "application/x-protobuf").body(body.clone());
         let (reason, retry_after) = match lineside_http::send(request).await {
             Ok(response) if response.status().is_success() => return Ok(()),
@@ -109,7 +112,7 @@ async fn export(
                 }
                 (reason, lineside_http::retry_after(response.headers()))
             }
-            Err(reason) => (reason, None),
+            Err(reason) => (reason.to_string(), None),
         };
         let pause = pauses.next().ok_or(reason)?;
         sleep(retry_after.map_or(pause, |wait| wait.min(RETRY_AFTER_MAX))).await;

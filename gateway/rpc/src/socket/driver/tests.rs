@@ -7,7 +7,7 @@ use lineside_gateway_core::{
     cluster::{Administration, InferenceBackend, JobBackend, Membership, ModelRegistry, Telemetry},
     gateway::shared::Shared,
 };
-use lineside_wire::{ClusterId, ClusterStatus, MembersResult, ModelInfo, NodeId};
+use lineside_wire::{ClusterId, ClusterStatus, MembersResult, ModelInfo, NodeId, NotReady};
 use tokio::io::DuplexStream;
 use tokio_util::sync::CancellationToken;
 
@@ -55,7 +55,7 @@ impl Membership for Empty {
         }
     }
 
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), NotReady> {
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ use lineside_disk::{FileWorkError, FileWorker};
 use lineside_gateway::{Shared, WebTlsError};
 use lineside_member_config::Config;
 use lineside_mesh::{Destination, Mesh};
+use lineside_trust::TrustCallError;
 use lineside_wire::{MemberRow, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::{
@@ -58,7 +59,7 @@ pub struct Parts {
 enum JobResult {
     Polled(FileStamps),
     Read(Box<(FileStamps, ReadResult)>),
-    Issued(Result<Box<WebCertificate>, String>),
+    Issued(Result<Box<WebCertificate>, TrustCallError>),
     Stored(Result<(), FileWorkError>),
 }
 
@@ -266,10 +267,11 @@ impl HttpsCertificateManager {
         }
     }
 
-    fn install_issued(&mut self, issued: Result<Box<WebCertificate>, String>) {
+    fn install_issued(&mut self, issued: Result<Box<WebCertificate>, TrustCallError>) {
         let at = Instant::now();
         let installed = issued.and_then(|certificate| {
-            self.replace(CertifiedKey::of(&certificate)).map_err(|error| error.to_string())?;
+            self.replace(CertifiedKey::of(&certificate))
+                .map_err(|error| TrustCallError::Failed(error.to_string()))?;
             Ok(certificate)
         });
         let Some(HttpsCertificate { source: Source::Cluster { plan, certificate: held }, .. }) =
@@ -290,7 +292,7 @@ impl HttpsCertificateManager {
                     JobResult::Stored(files.run(store).await)
                 });
             }
-            Err(reason) => log_failure(plan, &reason, at),
+            Err(reason) => log_failure(plan, &reason.to_string(), at),
         }
     }
 

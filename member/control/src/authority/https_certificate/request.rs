@@ -2,7 +2,7 @@
 
 use lineside_certs::{CertificateRequest, Identity, WebCertificate};
 use lineside_mesh::{Destination, Mesh};
-use lineside_trust::Holders;
+use lineside_trust::{Holders, TrustCallError};
 use lineside_wire::{Enrolled, WebParams, method};
 
 use crate::authority::ca_worker::CaHandle;
@@ -14,13 +14,14 @@ pub(super) async fn send(
     mesh: &Mesh,
     holders: &[Destination],
     names: Vec<String>,
-) -> Result<WebCertificate, String> {
+) -> Result<WebCertificate, TrustCallError> {
     let request = CertificateRequest::new();
     let params = WebParams { csr: request.csr().to_vec().into(), names };
     let local_attempt = ca.map(|ca| ca.web(identity.holder().clone(), params.clone()));
     let holders = Holders { method: method::CERTS_WEB, mesh, holders };
     let into_certificate = |response: Enrolled| {
-        WebCertificate::of(&request, identity, &response).map_err(|error| error.to_string())
+        WebCertificate::of(&request, identity, &response)
+            .map_err(|error| TrustCallError::Rejected(error.to_string()))
     };
     holders.ask(local_attempt, &params, into_certificate).await
 }

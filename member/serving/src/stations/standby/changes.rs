@@ -14,7 +14,7 @@ use lineside_wire::{
 };
 use serde::Deserialize;
 
-use super::{heartbeat::Heartbeat, pairs::mode, takeover::Mode};
+use super::{PairError, heartbeat::Heartbeat, pairs::mode, takeover::Mode};
 use crate::stations::{Directory, placement::place};
 
 /// Serves a push, a rollback or a removal of a model. Rejects it if a member of a station that uses the model would
@@ -100,7 +100,7 @@ impl Directory {
                 checks.push(self.check_change(&before.name, Some(before), None, revision));
             }
         }
-        join_all(checks).await.into_iter().filter_map(Result::err).collect()
+        join_all(checks).await.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect()
     }
 
     async fn check_change(
@@ -109,9 +109,11 @@ impl Directory {
         before: Option<&StationConfig>,
         after: Option<(&StationConfig, &Config)>,
         revision: Option<&SettingsRevision>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PairError> {
         let named = |why: String| format!("station {name}: {why}");
-        self.check_members(before, after, revision).await.map_err(named)?;
+        self.check_members(before, after, revision)
+            .await
+            .map_err(|error| PairError::Unavailable(named(error.to_string())))?;
         let Some((after, _)) = after.filter(|(after, _)| is_checked(before, after)) else { return Ok(()) };
         if !after.members().any(|member| self.is_here(member)) {
             return Ok(());
@@ -122,7 +124,7 @@ impl Directory {
             None => Ok(()),
         };
         let worker = FileWorker::default();
-        worker.run(check_files).await.map_err(|error| named(error.to_string()))
+        worker.run(check_files).await.map_err(|error| PairError::Unavailable(named(error.to_string())))
     }
 
     /// Runs the checks of a station's change that any member can make. `after` includes the whole settings, for their
@@ -132,7 +134,7 @@ impl Directory {
         before: Option<&StationConfig>,
         after: Option<(&StationConfig, &Config)>,
         revision: Option<&SettingsRevision>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PairError> {
         if let Some(before) = before.filter(|before| needs_both(before)) {
             self.require_both(before).await?;
         }
@@ -141,7 +143,7 @@ impl Directory {
 
     /// Checks that neither member would miss a change. Without a PLC that compares hashes, a member that is merely
     /// partitioned would keep running its old models and settings.
-    async fn require_both(&self, station: &StationConfig) -> Result<(), String> {
+    async fn require_both(&self, station: &StationConfig) -> Result<(), PairError> {
         let members = [station.member.as_str(), station.standby.as_deref().unwrap_or_default()];
         let beats = self.heartbeats(&station.name, members).await;
         let Some(absent) = would_miss_change(&beats) else { return Ok(()) };
@@ -151,11 +153,11 @@ impl Directory {
         if are_gone {
             return Ok(());
         }
-        Err(format!(
+        Err(PairError::Unavailable(format!(
             "its member {} does not respond, and could go on with the old models and settings: start it, or \
              disconnect it and confirm that with `lineside stations switch {} --force`",
             members[absent], station.name
-        ))
+        )))
     }
 
     /// Returns the pairs that use a model, directly or through a route or a pipeline, each with whether a route
@@ -208,7 +210,7 @@ fn check_needs(
     after: Option<(&StationConfig, &Config)>,
     revision: Option<&SettingsRevision>,
     rows: &[MemberRow],
-) -> Result<(), String> {
+) -> Result<(), PairError> {
     let (old_pair, after) = (
         before.filter(|before| before.standby.is_some()),
         after.filter(|(after, _)| is_checked(before, after)),
@@ -216,7 +218,9 @@ fn check_needs(
     for member in old_pair.into_iter().chain(after.map(|(after, _)| after)).flat_map(StationConfig::members) {
         let state = known(member, rows).and_then(|row| row.member.as_ref());
         if revision.zip(state).is_some_and(|(revision, state)| !revision.selects(&state.labels)) {
-            return Err(format!("its member {member} would not get these settings: push them without --to"));
+            return Err(PairError::Unavailable(format!(
+                "its member {member} would not get these settings: push them without --to"
+            )));
         }
     }
     let Some((after, config)) = after else { return Ok(()) };
@@ -234,16 +238,18 @@ fn check_needs(
             {
                 continue;
             }
-            Err(why) => return Err(why),
+            Err(why) => return Err(PairError::Unavailable(why.to_string())),
         };
         if first.replace(row.node) == Some(row.node) {
-            return Err("`member` and `standby` are the same machine".to_owned());
+            return Err(PairError::Unavailable("`member` and `standby` are the same machine".to_owned()));
         }
         // A station without a standby may use any node's models.
         let Some(state) = row.member.as_ref().filter(|_| after.standby.is_some()) else { continue };
         for (model, has_stand_in) in config.judging(after).models {
             if let Some(why) = unserved_reason(state, &model, rows).filter(|_| !has_stand_in) {
-                return Err(format!("its member {member} must serve the model {model} itself, but {why}"));
+                return Err(PairError::Unavailable(format!(
+                    "its member {member} must serve the model {model} itself, but {why}"
+                )));
             }
         }
     }
@@ -316,7 +322,7 @@ mod tests {
             let revision = SettingsRevision::unsigned(id, to.map(str::to_owned), String::new());
             let why = check_needs(before, Some((&after, &config)), Some(&revision), &rows).err();
             assert_eq!(
-                why.as_ref().map(|why| why.contains(words.unwrap_or("?"))),
+                why.as_ref().map(|why| why.to_string().contains(words.unwrap_or("?"))),
                 words.map(|_| true),
                 "{why:?}"
             );

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::PairError;
 use crate::stations::{
     Directory,
     listing::LIST_TIMEOUT,
@@ -90,7 +91,7 @@ impl<'a> PairChange<'a> {
         &self,
         before: Option<StationList>,
         list: impl Fn() -> F,
-    ) -> Result<(), String> {
+    ) -> Result<(), PairError> {
         let before = match before {
             Some(before) => before,
             None => list().await,
@@ -119,7 +120,7 @@ impl<'a> PairChange<'a> {
                 break;
             }
             if TIMEOUT < started.elapsed() || INACTIVE_TIMEOUT < last_active.elapsed() {
-                return Err(reasons.join("\n"));
+                return Err(PairError::Unconfirmed(reasons.join("\n")));
             }
             sleep(POLL_INTERVAL).await;
         }

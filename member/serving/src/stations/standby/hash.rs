@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use lineside_member_config::Judging;
 use lineside_wire::fingerprint;
 
+use super::PairError;
+
 /// Tracks one station's hash on this member.
 #[derive(Default)]
 pub(super) struct Hasher {
@@ -21,7 +23,7 @@ impl Hasher {
         &mut self,
         Judging { settings, models }: Judging,
         is_loading: bool,
-        find: impl Fn(&str) -> Result<String, String>,
+        find: impl Fn(&str) -> Result<String, PairError>,
     ) -> (Option<u32>, Option<String>) {
         let mut missing = Vec::new();
         self.known.retain(|name, _| models.contains_key(name));
@@ -52,8 +54,10 @@ mod tests {
     fn update(hasher: &mut Hasher, settings: &str, content: &str, has_stand_in: bool) -> (Option<u32>, bool) {
         let judging =
             Judging { settings: settings.to_owned(), models: [("part".to_owned(), has_stand_in)].into() };
-        let find =
-            |_: &str| if content.is_empty() { Err("loading".to_owned()) } else { Ok(content.to_owned()) };
+        let find = |_: &str| {
+            if content.is_empty() { Err("loading".to_owned()) } else { Ok(content.to_owned()) }
+                .map_err(PairError::Model)
+        };
         let (hash, problem) = hasher.update(judging, false, find);
         (hash, problem.is_none())
     }
@@ -78,7 +82,7 @@ mod tests {
             let models = ["a", "b"].map(|name| (name.to_owned(), false)).into();
             let find = |name: &str| {
                 let found: Result<&str, &str> = if name == "a" { first } else { Ok(second) };
-                found.map(str::to_owned).map_err(str::to_owned)
+                found.map(str::to_owned).map_err(str::to_owned).map_err(PairError::Model)
             };
             hasher.update(Judging { settings: String::new(), models }, false, find).0
         });
@@ -90,7 +94,10 @@ mod tests {
         let mut hasher = Hasher::default();
         let can_inspect = [true, false].map(|is_loading| {
             let models = ["a", "b"].map(|name| (name.to_owned(), false)).into();
-            let find = |name: &str| if name == "a" { Ok("v1".to_owned()) } else { Err("unknown".to_owned()) };
+            let find = |name: &str| {
+                if name == "a" { Ok("v1".to_owned()) } else { Err("unknown".to_owned()) }
+                    .map_err(PairError::Model)
+            };
             let (hash, problem) =
                 hasher.update(Judging { settings: String::new(), models }, is_loading, find);
             (hash.is_some(), problem.is_none())

@@ -11,12 +11,12 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_member_config::Config;
 use lineside_member_control::cluster::address::{has_carrier, lacks_carrier};
 use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, TriggerConfig};
-use lineside_wire::time::unix_ms;
-use lineside_wire::{ModelName, ModelVersion, wall_clock};
+use lineside_wire::{ModelName, ModelVersion, time::unix_ms, wall_clock};
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{
+    PairError,
     confirmation::Running,
     hash::Hasher,
     heartbeat::{Condition, Heartbeat, Order},
@@ -240,14 +240,14 @@ impl Directory {
 
     /// Returns the fingerprints of the model's versions on this member's own node. Other nodes do not count, since they
     /// may fail together with the active member.
-    fn fingerprints(&self, station: &StationConfig, model: &str) -> Result<String, String> {
+    fn fingerprints(&self, station: &StationConfig, model: &str) -> Result<String, PairError> {
         pins(station, model).into_iter().map(|version| self.fingerprint(model, version)).collect()
     }
 
-    pub(crate) fn fingerprint(&self, model: &str, version: Option<u64>) -> Result<String, String> {
-        let node = self.node.as_ref().ok_or("it runs no models")?;
-        let name = model.parse::<ModelName>().map_err(|error| error.to_string())?;
-        node.fingerprint(&name, version.map(ModelVersion)).map_err(|fault| fault.message)
+    pub(crate) fn fingerprint(&self, model: &str, version: Option<u64>) -> Result<String, PairError> {
+        let node = self.node.as_ref().ok_or_else(|| PairError::Model("it runs no models".to_owned()))?;
+        let name = model.parse::<ModelName>().map_err(|error| PairError::Model(error.to_string()))?;
+        node.fingerprint(&name, version.map(ModelVersion)).map_err(|fault| PairError::Model(fault.message))
     }
 }
 

@@ -11,8 +11,7 @@ use std::{
 use lineside_disk as disk;
 use lineside_disk::StateFile;
 use lineside_member_control::data_dir::state_directory;
-use lineside_wire::time::unix_ms;
-use lineside_wire::wall_clock;
+use lineside_wire::{time::unix_ms, wall_clock};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -10,6 +10,7 @@ use lineside_wire::{Fault, FaultCode, PayloadBuilder, decode_part};
 use tokio::time::{sleep, timeout};
 
 use super::{
+    PairError,
     heartbeat::{Heartbeat, Order},
     isolation::FORCE_DELAY,
     pairs::{Pair, mode},
@@ -159,7 +160,8 @@ impl Directory {
             Fault::new(FaultCode::InvalidRequest, format!("station {station} was not switched, since {why}"))
         };
         let beats = self.heartbeats(&station, members).await;
-        let target = choose(members, &beats, to.as_deref(), force).map_err(rejected)?;
+        let target =
+            choose(members, &beats, to.as_deref(), force).map_err(|error| rejected(error.to_string()))?;
         let (member, other) = (members[target], members[1 - target]);
         if force && beats[1 - target].is_none() && self.returns_in_time(&station, other).await {
             return Err(rejected(format!(
@@ -206,21 +208,25 @@ pub(super) fn choose(
     beats: &[Option<Heartbeat>; 2],
     to: Option<&str>,
     force: bool,
-) -> Result<usize, String> {
+) -> Result<usize, PairError> {
     let active = beats.iter().position(|beat| beat.as_ref().is_some_and(|beat| beat.is_active));
     let absent = beats.iter().position(Option::is_none);
     let target = match (to, absent.filter(|_| force).or(active)) {
         (Some(to), _) => members
             .iter()
             .position(|member| *member == to)
-            .ok_or_else(|| format!("its members are {}", members.join(" and ")))?,
+            .ok_or_else(|| PairError::Unavailable(format!("its members are {}", members.join(" and "))))?,
         (None, Some(other)) => 1 - other,
         (None, None) => {
-            return Err("no member is active; name one with --to, and confirm it with --force".to_owned());
+            return Err(PairError::Unavailable(
+                "no member is active; name one with --to, and confirm it with --force".to_owned(),
+            ));
         }
     };
     let (member, other) = (members[target], members[1 - target]);
-    let Some(beat) = &beats[target] else { return Err(format!("{member} does not respond")) };
+    let Some(beat) = &beats[target] else {
+        return Err(PairError::Unavailable(format!("{member} does not respond")));
+    };
     let obstacle = match &beats[1 - target] {
         _ if beat.is_outdated() => beat.outdated(),
         _ if beat.is_active => None,
@@ -232,7 +238,7 @@ pub(super) fn choose(
             "{other} is not active, and {member} may have missed a change; if it has not, confirm that with --force"
         )),
     };
-    obstacle.map_or(Ok(target), |why| Err(format!("{member} is not ready; {why}")))
+    obstacle.map_or(Ok(target), |why| Err(PairError::Unavailable(format!("{member} is not ready; {why}"))))
 }
 
 #[cfg(test)]
@@ -267,7 +273,7 @@ mod tests {
             ([beat(true, 1), unwritable()], None, true, Ok(1)),
         ] {
             match (choose(["press", "weld"], &beats, to, force), expected) {
-                (Err(why), Err(words)) => assert!(why.contains(words), "{why}"),
+                (Err(why), Err(words)) => assert!(why.to_string().contains(words), "{why}"),
                 (chosen, expected) => assert_eq!(chosen.ok(), expected.ok(), "{to:?} {force}"),
             }
         }

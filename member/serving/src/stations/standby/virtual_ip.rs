@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use lineside_diagnosis::redundancy::NO_WAY_TO_STANDBY;
 use lineside_member_config::Config;
 use lineside_station::{StationConfig, TriggerConfig};
+use lineside_wire::NotReady;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -25,14 +26,16 @@ const CHECK_DELAY_MAX: Duration = Duration::from_millis(2500);
 
 impl Directory {
     /// Whether keepalived may give this machine the address; `None` if no station depends on it.
-    pub(crate) fn check_virtual_ip(&self) -> Option<Result<(), String>> {
+    pub(crate) fn check_virtual_ip(&self) -> Option<Result<(), NotReady>> {
         let (config, rank) = (self.config(), self.address_rank());
         let pairs = self.pairs();
         let mut stations = stations_at_virtual_ip(&config).peekable();
         stations.peek()?;
         let elsewhere = stations.find(|station| !pairs.get(&station.name).is_some_and(can_serve));
         Some(match elsewhere.filter(|_| rank < self.best_other_rank.load(Ordering::Relaxed)) {
-            Some(station) => Err(format!("the station {} is served by another member", station.name)),
+            Some(station) => {
+                Err(NotReady::Station(format!("the station {} is served by another member", station.name)))
+            }
             None => Ok(()),
         })
     }

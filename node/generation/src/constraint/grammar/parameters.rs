@@ -4,12 +4,14 @@
 
 use std::collections::{HashMap, HashSet};
 
+use lineside_wire::Fault;
 use llguidance::regex_to_lark;
 use serde_json::{Value, json};
 
 use super::Grammar;
 use crate::{
     constraint::GRAMMAR_BYTES_MAX,
+    request::invalid,
     tools::{
         schema::{Alternative, Budget, Type, alternatives, referenced},
         xml::{PARAMETER, PARAMETER_END},
@@ -50,9 +52,9 @@ pub(super) fn rules(
     root: &Value,
     budget: &Budget,
     grammar: &mut Grammar,
-) -> Result<String, String> {
+) -> Result<String, Fault> {
     if !root.is_object() {
-        return Err("a schema must be a JSON object".to_owned());
+        return Err(invalid("a schema must be a JSON object"));
     }
     let (mut choices, mut bytes) = (Vec::new(), 0);
     for object in resolve(&[root], root, budget)?.iter().filter(|object| object.allows(Type::Object)) {
@@ -61,20 +63,25 @@ pub(super) fn rules(
         let mut sequence = vec![r#""""#.to_owned()];
         for (key, is_required) in keys(object) {
             if key.contains(['>', '\n']) {
-                return Err(format!("this model cannot write the parameter name {}: rename it", json!(key)));
+                return Err(invalid(format!(
+                    "this model cannot write the parameter name {}: rename it",
+                    json!(key)
+                )));
             }
             let tag = json!(format!("{PARAMETER}{key}>\n"));
-            match value(rule, &property(key)?, root, budget, grammar)? {
+            match value(rule, &property(key).map_err(invalid)?, root, budget, grammar)? {
                 Some(value) => {
                     sequence.push(format!("({tag} {value}){}", if is_required { "" } else { "?" }));
                 }
-                None if is_required => return Err(format!("no value meets the schema of {}", json!(key))),
+                None if is_required => {
+                    return Err(invalid(format!("no value meets the schema of {}", json!(key))));
+                }
                 None => {}
             }
         }
         // Only a tool that declares no properties gets keys of the model's choice, which could otherwise repeat one.
         if sequence.len() == 1 && object.keyword("properties").next().is_none() {
-            let value = value(rule, &property("")?, root, budget, grammar)?;
+            let value = value(rule, &property("").map_err(invalid)?, root, budget, grammar)?;
             sequence.extend(value.map(|value| format!(r"(/{PARAMETER}[^>\n]+>\n/ {value})*")));
         }
         choices.push(sequence.join(" "));
@@ -82,7 +89,7 @@ pub(super) fn rules(
         check_size(grammar.text.len() + bytes)?;
     }
     if choices.is_empty() {
-        return Err("its parameters must have the type object".to_owned());
+        return Err(invalid("its parameters must have the type object"));
     }
     Ok(choices.join(" | "))
 }
@@ -102,7 +109,7 @@ fn value(
     root: &Value,
     budget: &Budget,
     grammar: &mut Grammar,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Fault> {
     let allowed = resolve(schemas, root, budget)?;
     // The length of the grammar so far makes the name unique.
     let name = format!("{rule}-{}", grammar.text.len());
@@ -144,7 +151,7 @@ fn value(
 }
 
 /// Returns the terminal expression for a string.
-fn string(schema: &Alternative<'_>) -> Result<String, String> {
+fn string(schema: &Alternative<'_>) -> Result<String, Fault> {
     check_keywords(schema)?;
     let mut parts = vec![RAW_TEXT.to_owned()];
     let constants = schema.keyword("const").map(std::slice::from_ref);
@@ -165,8 +172,8 @@ fn string(schema: &Alternative<'_>) -> Result<String, String> {
         parts.push(format!("({before} /{}/ {after})", regex_to_lark(pattern, "dw")));
     }
     for name in schema.keyword("format").filter_map(Value::as_str) {
-        let pattern =
-            format_pattern(name).ok_or_else(|| format!("the format {} is not supported", json!(name)))?;
+        let pattern = format_pattern(name)
+            .ok_or_else(|| invalid(format!("the format {} is not supported", json!(name))))?;
         parts.push(format!("/{pattern}/"));
     }
     Ok(parts.join(" & "))
@@ -200,12 +207,12 @@ fn format_pattern(name: &str) -> Option<String> {
 }
 
 /// Turns a part of `root` into a standalone schema, with copies of only the definitions that it references.
-fn self_contained(mut schema: Value, root: &Value) -> Result<Value, String> {
+fn self_contained(mut schema: Value, root: &Value) -> Result<Value, Fault> {
     let mut references = References::default();
     references.renumber(&mut schema);
     let (mut definitions, mut bytes) = (serde_json::Map::new(), 0);
     while let Some((reference, number)) = references.pending.pop() {
-        let definition = referenced(&reference, root).ok_or_else(unresolved)?;
+        let definition = referenced(&reference, root).ok_or_else(unresolved).map_err(invalid)?;
         bytes += definition.to_string().len();
         check_size(bytes)?;
         let mut definition = definition.clone();
@@ -248,8 +255,8 @@ fn resolve<'a>(
     schemas: &[&'a Value],
     root: &'a Value,
     budget: &Budget,
-) -> Result<Vec<Alternative<'a>>, String> {
-    alternatives(schemas, root, budget).ok_or_else(unresolved)
+) -> Result<Vec<Alternative<'a>>, Fault> {
+    alternatives(schemas, root, budget).ok_or_else(unresolved).map_err(invalid)
 }
 
 fn unresolved() -> String {
@@ -257,19 +264,21 @@ fn unresolved() -> String {
      anyOf, oneOf and enum: send fewer or simpler ones".to_owned()
 }
 
-fn check_keywords(schema: &Alternative<'_>) -> Result<(), String> {
+fn check_keywords(schema: &Alternative<'_>) -> Result<(), Fault> {
     match UNSUPPORTED.into_iter().find(|name| schema.keyword(name).next().is_some()) {
-        Some(name) => Err(format!("{name} cannot be enforced in this model's tool call format: remove it")),
+        Some(name) => {
+            Err(invalid(format!("{name} cannot be enforced in this model's tool call format: remove it")))
+        }
         None => Ok(()),
     }
 }
 
 /// Parts are copied for each parameter that refers to them, so the limit is checked while the grammar grows.
-fn check_size(bytes: usize) -> Result<(), String> {
+fn check_size(bytes: usize) -> Result<(), Fault> {
     if bytes > GRAMMAR_BYTES_MAX {
-        return Err(format!(
+        return Err(invalid(format!(
             "the schemas expand to more than {GRAMMAR_BYTES_MAX} bytes: send fewer or shorter ones"
-        ));
+        )));
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lineside_wire::Fault;
 use serde_json::value::to_raw_value;
 
 use super::*;
@@ -13,13 +14,13 @@ fn allowed(
     is_optional: bool,
     parameters: &Value,
     completions: &[&str],
-) -> Result<Vec<bool>, String> {
+) -> Result<Vec<bool>, Fault> {
     let tools = json!([{"function": {"name": "f", "strict": true, "parameters": parameters}}]);
     let tools = offered(&to_raw_value(&tools).unwrap());
     let calls = Calls { syntax, markers: &[], tools: &[&tools[0]], is_one: false, is_optional };
     let grammar = grammar(&ResponseFormat::Text, Some(calls))?.unwrap();
     let constraints = Constraints::new(Arc::new(TextTokenizer::new(&bytes_file()).unwrap()), vec![256], None);
-    let constraint = constraints.compile(grammar, &[]).map_err(|fault| fault.message)?;
+    let constraint = constraints.compile(grammar, &[])?;
     let allows = |completion: &&str| {
         let mut matcher = constraint.matcher.deep_clone();
         let tokens: Vec<_> = completion.bytes().map(u32::from).collect();
@@ -97,7 +98,7 @@ fn a_schema_that_xml_cannot_enforce_is_rejected() {
         ),
     ] {
         let error = allowed(ToolSyntax::Xml, false, &parameters, &[]).unwrap_err();
-        assert!(error.contains(expected), "{error}");
+        assert!(error.message.contains(expected), "{error}");
     }
 }
 
@@ -134,5 +135,5 @@ fn all_tools_of_an_xml_grammar_share_one_budget() {
     let never = properties(json!({"anyOf": vec![false; 100]}));
     let multiplied = json!({"anyOf": vec![json!({}); 100], "properties": never});
     assert!(of_copies(1, multiplied.clone()).is_ok());
-    assert!(of_copies(2, multiplied).unwrap_err().contains("too many combinations"));
+    assert!(of_copies(2, multiplied).unwrap_err().message.contains("too many combinations"));
 }

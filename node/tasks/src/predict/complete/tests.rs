@@ -5,12 +5,12 @@ mod layouts;
 use std::{fs, path::Path};
 
 use lineside_node_repository::{Signature, scan::ScannedModel, settings::Folder};
-use lineside_wire::TensorSpec;
-use lineside_wire::score_report::ScoreReport;
+use lineside_wire::{TensorSpec, score_report::ScoreReport};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
+    error::TaskError,
     kind::TaskKind as _,
     predict::{
         Options, Output, Predictor, parsed,
@@ -102,7 +102,9 @@ impl Export {
         outputs: &[Output],
     ) -> Result<lineside_wire::prediction::Prediction<f32>, String> {
         let predictor = self.load(written).unwrap().2;
-        predictor.decode(outputs, &predictor.input.geometry.place([128, 64]), Options::default())
+        predictor
+            .decode(outputs, &predictor.input.geometry.place([128, 64]), Options::default())
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -251,7 +253,7 @@ fn detr_gets_a_pixel_mask_and_unclipped_boxes() {
     assert_eq!((inputs[0].shape.dims(), inputs[1].shape.dims()), (&[1, 3, 6, 12][..], &[1, 6, 12][..]));
     let outputs = [Output::of(&[1, 1, 4], &[0.125, 0.5, 0.5, 0.5]), Output::of(&[1, 1, 2], &[99.0, 0.0])];
     let dent = json!({"label": "dent", "index": 0, "score": 1.0, "box": [-16.0, 16.0, 48.0, 48.0]});
-    assert_eq!(parsed(export.respond("", &outputs)), json!({"boxes": [dent]}));
+    assert_eq!(parsed(export.respond("", &outputs).map_err(TaskError::Sent)), json!({"boxes": [dent]}));
     assert!(export.load("boxes = 'yolo'").unwrap_err().reason.contains("this is a DETR"));
 }
 
@@ -291,8 +293,8 @@ fn ultralytics_export_gets_its_makers_defaults() {
     assert_eq!(export.settings("").stride, Some(32));
 
     let two = [Output::of(&[1, 5, 2], &[10.0, 50.0, 10.0, 10.0, 4.0, 4.0, 4.0, 4.0, 0.5, 0.75])];
-    assert_eq!(parsed(export.respond("max_boxes = 2", &two)).get("truncated"), None);
-    let cut = parsed(export.respond("max_boxes = 1\n[verdict]", &two));
+    assert_eq!(parsed(export.respond("max_boxes = 2", &two).map_err(TaskError::Sent)).get("truncated"), None);
+    let cut = parsed(export.respond("max_boxes = 1\n[verdict]", &two).map_err(TaskError::Sent));
     let dent = json!({"label": "dent", "index": 0, "score": 0.75, "box": [96.0, 16.0, 104.0, 24.0]});
     assert_eq!(cut, json!({"boxes": [dent], "truncated": true, "verdict": "NOK"}));
 }
@@ -302,7 +304,8 @@ fn ultralytics_tasks_give_their_shapes_in_pixels_of_the_image() {
     // The image is halved, and has 16 pixels of padding above it.
     let first = |metadata: &[(&str, &str)], row: &[f32]| {
         let export = Export::ultralytics(&[("output0", &[1, -1, row.len() as i64])], metadata);
-        parsed(export.respond("", &[Output::of(&[1, 1, row.len() as u64], row)]))["boxes"][0].clone()
+        let response = export.respond("", &[Output::of(&[1, 1, row.len() as u64], row)]);
+        parsed(response.map_err(TaskError::Sent))["boxes"][0].clone()
     };
     let pose =
         first(&[("task", "pose"), ("kpt_shape", "[1, 3]")], &[20.0, 30.0, 8.0, 4.0, 0.5, 21.0, 31.0, 0.25]);
@@ -325,10 +328,16 @@ fn ultralytics_tasks_give_their_shapes_in_pixels_of_the_image() {
     let segment = Export::ultralytics(&outputs, &[("task", "segment"), ("args", "{'nms': True}")]);
     let rows = [10.0, 20.0, 13.0, 22.0, 0.5, 0.0, 1.0, 30.0, 20.0, 33.0, 22.0, 0.5, 0.0, -1.0];
     let outputs = [Output::of(&[1, 2, 7], &rows), Output::of(&[1, 1, 1, 1], &[1.0])];
-    let boxes = parsed(segment.respond("", &outputs))["boxes"].clone();
+    let boxes = parsed(segment.respond("", &outputs).map_err(TaskError::Sent))["boxes"].clone();
     assert_eq!(boxes[0]["polygons"], json!([[[20.0, 8.0], [20.0, 10.0], [24.0, 10.0], [24.0, 8.0]]]));
     assert_eq!(boxes.get(1), None, "its mask is empty");
-    assert_eq!(parsed(segment.respond("polygons = false", &outputs))["boxes"].as_array().unwrap().len(), 2);
+    assert_eq!(
+        parsed(segment.respond("polygons = false", &outputs).map_err(TaskError::Sent))["boxes"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -389,7 +398,13 @@ fn report_has_weak_boxes_but_not_the_duplicates_of_confident_ones() {
     let report = |third: [f32; 6]| {
         let rows = [[0.0, 0.0, 20.0, 20.0, 0.9, 0.0], [0.0, 0.0, 20.0, 21.0, 0.2, 0.0], third];
         let outputs = [Output::of(&[1, 3, 6], rows.as_flattened())];
-        assert_eq!(parsed(export.respond("[verdict]", &outputs))["boxes"].as_array().unwrap().len(), 1);
+        assert_eq!(
+            parsed(export.respond("[verdict]", &outputs).map_err(TaskError::Sent))["boxes"]
+                .as_array()
+                .unwrap()
+                .len(),
+            1
+        );
         let wanted = ReportRequest { confidence: true, band: Some([0.1, 0.25]) };
         predictor.report(&outputs, &predictor.input.geometry.place([128, 64]), wanted).unwrap()
     };

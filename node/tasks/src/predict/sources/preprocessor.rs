@@ -1,6 +1,6 @@
 //! `preprocessor_config.json` of transformers. The processor's class supplies what the file leaves out.
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -134,18 +134,19 @@ impl Class {
 struct Keys(Map<String, Value>);
 
 impl Keys {
-    fn take<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, String> {
+    fn take<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, LoadError> {
         let value = self.0.remove(key).unwrap_or_default();
-        serde_json::from_value(value)
-            .map_err(|error| format!("{key}: {}", clipped(&error.to_string(), 2 * NAME_CHARS_MAX)))
+        serde_json::from_value(value).map_err(|error| {
+            LoadError::Settings(format!("{key}: {}", clipped(&error.to_string(), 2 * NAME_CHARS_MAX)))
+        })
     }
 
-    fn flag(&mut self, key: &str, default: bool) -> Result<bool, String> {
+    fn flag(&mut self, key: &str, default: bool) -> Result<bool, LoadError> {
         Ok(self.take(key)?.unwrap_or(default))
     }
 
     /// One number for all channels, or one for each.
-    fn per_channel(&mut self, key: &str, default: [f32; 3]) -> Result<Vec<f32>, String> {
+    fn per_channel(&mut self, key: &str, default: [f32; 3]) -> Result<Vec<f32>, LoadError> {
         if self.0.get(key).is_some_and(Value::is_number) {
             return Ok(self.take::<f32>(key)?.into_iter().collect());
         }
@@ -153,7 +154,7 @@ impl Keys {
     }
 
     /// Older files have one number, which means what the class's default is: a square, or the short side.
-    fn size(&mut self, key: &str, default: Size) -> Result<Size, String> {
+    fn size(&mut self, key: &str, default: Size) -> Result<Size, LoadError> {
         let unsupported =
             || format!("this form of {key} is not supported: height and width, or shortest_edge are");
         match self.0.remove(key).unwrap_or_default() {
@@ -164,15 +165,19 @@ impl Keys {
                 let size = match (exact, sides.take("shortest_edge")?, sides.take("longest_edge")?) {
                     ((Some(width), Some(height)), None, None) => Size::Exact([width, height]),
                     ((None, None), Some(short), long) => Size::Shortest(short, long),
-                    _ => return Err(unsupported()),
+                    _ => return Err(LoadError::Settings(unsupported())),
                 };
                 sides.finish().map(|()| size)
             }
             pair @ Value::Array(_) => {
-                let [height, width] = serde_json::from_value(pair).map_err(|_| unsupported())?;
+                let [height, width] =
+                    serde_json::from_value(pair).map_err(|_| LoadError::Settings(unsupported()))?;
                 Ok(Size::Exact([width, height]))
             }
-            number => match (serde_json::from_value(number).map_err(|_| unsupported())?, default) {
+            number => match (
+                serde_json::from_value(number).map_err(|_| LoadError::Settings(unsupported()))?,
+                default,
+            ) {
                 (side, Size::Exact(_)) => Ok(Size::Exact([side; 2])),
                 (side, Size::Shortest(_, long)) => Ok(Size::Shortest(side, long)),
             },
@@ -180,12 +185,15 @@ impl Keys {
     }
 
     /// Rejects what is left, unless it is turned off.
-    fn finish(self) -> Result<(), String> {
+    fn finish(self) -> Result<(), LoadError> {
         let matters = |(key, value): &(String, Value)| {
             !(value.is_null() || *value == false || IGNORED.contains(&key.as_str()))
         };
         match self.0.into_iter().find(matters) {
-            Some((key, _)) => Err(format!("the key {:?} is not supported", clipped(&key, NAME_CHARS_MAX))),
+            Some((key, _)) => Err(LoadError::Settings(format!(
+                "the key {:?} is not supported",
+                clipped(&key, NAME_CHARS_MAX)
+            ))),
             None => Ok(()),
         }
     }
@@ -193,7 +201,7 @@ impl Keys {
 
 /// # Errors
 /// The class, a key or a value is not supported.
-pub(super) fn read(file: Map<String, Value>, model_type: Option<&str>) -> Result<Predict, String> {
+pub(super) fn read(file: Map<String, Value>, model_type: Option<&str>) -> Result<Predict, LoadError> {
     let mut keys = Keys(file);
     let class = class(&mut keys, model_type)?;
     let mut settings = geometry(&mut keys, &class)?;
@@ -203,7 +211,9 @@ pub(super) fn read(file: Map<String, Value>, model_type: Option<&str>) -> Result
         Some(1) => Filter::Lanczos,
         Some(2) => Filter::Bilinear,
         Some(3) => Filter::Bicubic,
-        Some(other) => return Err(format!("resample = {other} is not supported: 0 to 3 are")),
+        Some(other) => {
+            return Err(LoadError::Settings(format!("resample = {other} is not supported: 0 to 3 are")));
+        }
     });
     normalisation(&mut keys, &class, &mut settings)?;
     if class.variant == Variant::MobileVit {
@@ -214,23 +224,30 @@ pub(super) fn read(file: Map<String, Value>, model_type: Option<&str>) -> Result
     keys.finish().map(|()| settings)
 }
 
-fn class(keys: &mut Keys, model_type: Option<&str>) -> Result<Class, String> {
+fn class(keys: &mut Keys, model_type: Option<&str>) -> Result<Class, LoadError> {
     let name: Option<String> = keys.take("image_processor_type")?.or(keys.take("feature_extractor_type")?);
     let Some(name) = name else {
         let model_type = model_type.unwrap_or_default();
         return Class::of_model_type(model_type).or_else(|| Class::of_keys(&keys.0)).ok_or_else(|| {
             let model_type = clipped(model_type, NAME_CHARS_MAX);
-            format!("it has no image_processor_type, and none is known for the model_type {model_type:?}")
+            LoadError::Settings(format!(
+                "it has no image_processor_type, and none is known for the model_type {model_type:?}"
+            ))
         });
     };
     let suffixes = ["ImageProcessor", "ImageProcessorFast", "ImageProcessorPil", "FeatureExtractor"];
     let class = suffixes.iter().find_map(|suffix| name.strip_suffix(suffix)).and_then(Class::named);
-    class.ok_or_else(|| format!("the image processor {} is not supported", clipped(&name, NAME_CHARS_MAX)))
+    class.ok_or_else(|| {
+        LoadError::Settings(format!(
+            "the image processor {} is not supported",
+            clipped(&name, NAME_CHARS_MAX)
+        ))
+    })
 }
 
-fn geometry(keys: &mut Keys, class: &Class) -> Result<Predict, String> {
+fn geometry(keys: &mut Keys, class: &Class) -> Result<Predict, LoadError> {
     if !keys.flag("do_resize", true)? {
-        return Err("do_resize = false is not supported".to_owned());
+        return Err(LoadError::Settings("do_resize = false is not supported".to_owned()));
     }
     let default = match (class.size, keys.take("max_size")?) {
         (Size::Shortest(short, Some(_)), Some(long)) => Size::Shortest(short, Some(long)),
@@ -255,7 +272,11 @@ fn geometry(keys: &mut Keys, class: &Class) -> Result<Predict, String> {
         _ if !crops || (crop == size && matches!(size, Size::Exact(_))) => (size, None),
         (_, _, Size::Exact(crop)) if class.crop.is_some() => (size, Some(crop)),
         // Releases of the library differ in whether they apply it.
-        _ => return Err("do_center_crop is not supported with this image processor and crop_size".to_owned()),
+        _ => {
+            return Err(LoadError::Settings(
+                "do_center_crop is not supported with this image processor and crop_size".to_owned(),
+            ));
+        }
     };
     let base = Predict { size: crop, crop_rounding: Some(CropRounding::Down), ..Predict::default() };
     Ok(match (size, crop) {
@@ -267,7 +288,7 @@ fn geometry(keys: &mut Keys, class: &Class) -> Result<Predict, String> {
             Predict { resize: Some(Resize::Crop), resize_short: Some(short), ..base }
         }
         (Size::Shortest(_, Some(_)), Some(_)) => {
-            return Err("longest_edge is not supported with a crop".to_owned());
+            return Err(LoadError::Settings("longest_edge is not supported with a crop".to_owned()));
         }
         (Size::Shortest(short, long), None) => Predict {
             resize: Some(Resize::Shortest),
@@ -280,7 +301,7 @@ fn geometry(keys: &mut Keys, class: &Class) -> Result<Predict, String> {
     })
 }
 
-fn normalisation(keys: &mut Keys, class: &Class, settings: &mut Predict) -> Result<(), String> {
+fn normalisation(keys: &mut Keys, class: &Class, settings: &mut Predict) -> Result<(), LoadError> {
     let rescales = keys.flag("do_rescale", true)?;
     let factor = keys.take("rescale_factor")?.unwrap_or(1.0 / 255.0);
     let normalises =

@@ -1,6 +1,6 @@
 //! Exports without metadata, recognised by the names of their tensors.
 
-use lineside_node_repository::Signature;
+use lineside_node_repository::{LoadError, Signature};
 use lineside_wire::Datatype;
 
 use super::{DETR_THRESHOLD, IMAGENET_MEAN, IMAGENET_STD, Source, has};
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// `None` for other models; an error for a variant that is not supported.
-pub(super) fn read(signature: &Signature) -> Option<Result<Source, String>> {
+pub(super) fn read(signature: &Signature) -> Option<Result<Source, LoadError>> {
     let Signature { inputs, outputs } = signature;
     let has_all = |names: &[&str]| names.iter().all(|name| has(outputs, name));
     // MMDeploy names its outputs like RF-DETR, with five values in `dets` and indices in `labels`.
@@ -30,10 +30,10 @@ pub(super) fn read(signature: &Signature) -> Option<Result<Source, String>> {
         Some(if outputs.len() == 2 {
             Ok(Source { origin: "RF-DETR", settings: rf_detr() })
         } else {
-            Err(format!(
+            Err(LoadError::Settings(format!(
                 "RF-DETR's masks and keypoints are not supported (its outputs are {}): export a detection model",
                 names(outputs)
-            ))
+            )))
         })
     } else {
         None

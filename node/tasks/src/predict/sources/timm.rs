@@ -1,6 +1,6 @@
 //! The preprocessing of a timm model, from `config.json`.
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use lineside_wire::TensorSpec;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -41,7 +41,7 @@ pub(super) fn read(
     cfg: &Map<String, Value>,
     config: &ModelConfig,
     outputs: &[TensorSpec],
-) -> Result<Predict, String> {
+) -> Result<Predict, LoadError> {
     let get = |key: &str| config.rest.get(key).or(cfg.get(key)).filter(|value| !value.is_null());
     let task = if get("num_classes").is_some_and(|classes| *classes == 0) {
         Predict { embedding: Some(Embedding::Pooled), ..Predict::default() }
@@ -51,14 +51,15 @@ pub(super) fn read(
             ..classifier(config, outputs)
         }
     };
-    let cfg = PretrainedCfg::deserialize(cfg).map_err(|error| format!("pretrained_cfg: {error}"))?;
+    let cfg = PretrainedCfg::deserialize(cfg)
+        .map_err(|error| LoadError::Settings(format!("pretrained_cfg: {error}")))?;
     let unsupported = |key, value| format!("{key} = {:?} is not supported", clipped(value, NAME_CHARS_MAX));
     let filter = match cfg.interpolation.as_deref().unwrap_or("bicubic") {
         "nearest" => Filter::Nearest,
         "bilinear" => Filter::Bilinear,
         "bicubic" => Filter::Bicubic,
         "lanczos" => Filter::Lanczos,
-        other => return Err(unsupported("interpolation", other)),
+        other => return Err(LoadError::Settings(unsupported("interpolation", other))),
     };
     let [_, height, width] = cfg.input_size;
     let crop_pct = cfg.crop_pct.filter(|share| *share != 0.0).unwrap_or(CROP_PCT);
@@ -71,7 +72,7 @@ pub(super) fn read(
             let fill = |channel: usize| mean.get(channel).or(mean.first()).map_or(0.0, |mean| mean * 255.0);
             (Resize::Fit, Some([0, 1, 2].map(|channel| fill(channel).round_ties_even() as u8)))
         }
-        other => return Err(unsupported("crop_mode", other)),
+        other => return Err(LoadError::Settings(unsupported("crop_mode", other))),
     };
     let by_short_side = resize == Resize::Crop && width == height;
     Ok(Predict {
@@ -89,9 +90,9 @@ pub(super) fn read(
 }
 
 /// A list, or an object whose keys are the indices.
-fn labels(names: &Value) -> Result<Vec<String>, String> {
+fn labels(names: &Value) -> Result<Vec<String>, LoadError> {
     let count = names.as_array().map(Vec::len).or(names.as_object().map(Map::len));
     let label = |index: usize| Some(names.get(index).or(names.get(index.to_string()))?.as_str()?.to_owned());
     let labels = count.and_then(|count| (0..count).map(label).collect());
-    labels.ok_or_else(|| "label_names does not have a name for each index".to_owned())
+    labels.ok_or_else(|| LoadError::Settings("label_names does not have a name for each index".to_owned()))
 }

@@ -1,6 +1,6 @@
 //! The task of a transformers model, from `config.json` and the graph's outputs.
 
-use lineside_node_repository::clipped;
+use lineside_node_repository::{LoadError, clipped};
 use lineside_wire::TensorSpec;
 
 use super::{DETR_THRESHOLD, has};
@@ -44,7 +44,7 @@ pub(super) fn read(
     config: &ModelConfig,
     outputs: &[TensorSpec],
     has_preprocessor: bool,
-) -> Result<Predict, String> {
+) -> Result<Predict, LoadError> {
     let architecture = config.architecture();
     let model_type = config.model_type.as_deref().unwrap_or_default();
     let pooled = ["image_embeds", "pooler_output"].into_iter().find(|name| has(outputs, name));
@@ -63,10 +63,10 @@ pub(super) fn read(
     } else if architecture.is_empty() {
         Ok(Predict::default())
     } else {
-        Err(format!(
+        Err(LoadError::Settings(format!(
             "the architecture {} is not supported: image classification, object detection and image embeddings are",
             clipped(architecture, NAME_CHARS_MAX)
-        ))
+        )))
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn classifier(config: &ModelConfig, outputs: &[TensorSpec]) -> Predic
     }
 }
 
-fn detector(config: &ModelConfig, model_type: &str) -> Result<Predict, String> {
+fn detector(config: &ModelConfig, model_type: &str) -> Result<Predict, LoadError> {
     let uses_focal_loss = config.rest.get("use_focal_loss").is_none_or(|uses| *uses != false);
     let (activation, max_boxes) = match model_type {
         "detr" | "table-transformer" | "yolos" => (Activation::Softmax, ANSWERS_MAX),
@@ -92,7 +92,9 @@ fn detector(config: &ModelConfig, model_type: &str) -> Result<Predict, String> {
         other => {
             let detail = if uses_focal_loss { "" } else { " without use_focal_loss" };
             let name = clipped(other, NAME_CHARS_MAX);
-            return Err(format!("detectors of the model_type {name:?}{detail} are not supported"));
+            return Err(LoadError::Settings(format!(
+                "detectors of the model_type {name:?}{detail} are not supported"
+            )));
         }
     };
     Ok(Predict {
@@ -107,17 +109,17 @@ fn detector(config: &ModelConfig, model_type: &str) -> Result<Predict, String> {
     })
 }
 
-fn embedding(model_type: &str, pooled: Option<&str>) -> Result<Predict, String> {
+fn embedding(model_type: &str, pooled: Option<&str>) -> Result<Predict, LoadError> {
     let embedding = match model_type {
         _ if pooled.is_some() => Embedding::Pooled,
         "dinov2" | "dinov2_with_registers" | "dinov3_vit" | "vit" | "vit_msn" | "deit" => Embedding::Cls,
         "swin" | "swinv2" | "resnet" | "regnet" | "bit" => Embedding::Mean,
         other => {
-            return Err(format!(
+            return Err(LoadError::Settings(format!(
                 "the pooling of the model_type {:?} is unknown: export the model with pooler_output, or set \
                  embedding = \"cls\" or \"mean\"",
                 clipped(other, NAME_CHARS_MAX)
-            ));
+            )));
         }
     };
     let output = pooled.unwrap_or("last_hidden_state").to_owned();

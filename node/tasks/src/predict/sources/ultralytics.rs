@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_node_repository::{Signature, clipped};
+use lineside_node_repository::{LoadError, Signature, clipped};
 
 use super::transformers::NAME_CHARS_MAX;
 use crate::predict::{
@@ -31,7 +31,7 @@ pub(super) fn read(
     metadata: &BTreeMap<String, String>,
     signature: &Signature,
     written: Option<BoxForm>,
-) -> Option<Result<Predict, String>> {
+) -> Option<Result<Predict, LoadError>> {
     let get = |key: &str| metadata.get(key).map(String::as_str);
     let says = |key: &str, word: &str| get(key).is_some_and(|text| text.contains(word));
     let pair = |key: &str| <[u32; 2]>::try_from(numbers(get(key)?)).ok();
@@ -76,7 +76,7 @@ pub(super) fn read(
             // Only releases with the index write this key.
             _ if get("head").is_some() => false,
             (.., Some(version)) => version[..] < RT_DETR_INDEX_SINCE[..],
-            (.., None) => return Some(Err(AMBIGUOUS_RT_DETR.to_owned())),
+            (.., None) => return Some(Err(LoadError::Settings(AMBIGUOUS_RT_DETR.to_owned()))),
         };
         return Some(Ok(rt_detr(base, has_all_scores)));
     }
@@ -106,12 +106,14 @@ pub(super) fn read(
             .and_then(|[count, values]| Some([count.try_into().ok()?, values.try_into().ok()?]))
             .map(|keypoints| Predict { keypoints: Some(keypoints), ..yolo })
             .ok_or_else(|| {
-                "the metadata of this pose model has no valid kpt_shape: export it again".to_owned()
+                LoadError::Settings(
+                    "the metadata of this pose model has no valid kpt_shape: export it again".to_owned(),
+                )
             }),
-        other => Err(format!(
+        other => Err(LoadError::Settings(format!(
             "Ultralytics' task {:?} is not supported: classify, detect, segment, pose and obb are",
             clipped(other, NAME_CHARS_MAX)
-        )),
+        ))),
     })
 }
 

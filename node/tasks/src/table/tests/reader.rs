@@ -297,7 +297,7 @@ proptest! {
         let file = written(&rows, delimiter, csv::QuoteStyle::Necessary);
         let expected: Vec<_> = numbers.iter().map(|it| Value::Float(*it as f64 / 1000.0)).collect();
         let values = |decimal| {
-            let rows = read(&file, "", &model(&[], &[Fp64; 2]), decimal)?;
+            let rows = read(&file, "", &model(&[], &[Fp64; 2]), decimal).map_err(|error| error.to_string())?;
             Ok::<Vec<_>, String>(rows.into_iter().flat_map(|row| row.values).collect())
         };
         match values(None) {

@@ -8,9 +8,9 @@ use lineside_node_repository::{
     settings::Folder,
 };
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
-use lineside_wire::chunks::TableChunk;
 use lineside_wire::{
     Datatype, Fault, FaultCode, Parameter, Tensor, TensorSpec, bytes_elements, bytes_tensor,
+    chunks::TableChunk,
 };
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! One object, encoded as each detector's maker does, comes back with its label and box, or the part is not OK.
 
 use super::{Export, Output, json, parsed};
-use crate::kind::Handler as _;
+use crate::{error::TaskError, kind::Handler as _};
 
 const LABELS: [&str; 3] = ["crack", "dent", "pore"];
 const SCORE: f32 = 0.75;
@@ -42,7 +42,7 @@ fn settings(keys: &str, count: usize, class: usize) -> String {
 
 #[track_caller]
 fn assert_found(response: Result<lineside_wire::prediction::Prediction<f32>, String>, class: usize) {
-    let mut response = parsed(response);
+    let mut response = parsed(response.map_err(TaskError::Sent));
     let score = response["boxes"][0]["score"].take().as_f64().unwrap();
     assert!((score - f64::from(SCORE)).abs() < 0.001, "{score}");
     let found =
@@ -79,15 +79,18 @@ fn spare_score_never_passes_a_defect() {
         if is_detr && first_id + class == count {
             assert!(response.unwrap_err().contains("background = \"first\""));
         } else {
-            assert_eq!(parsed(response)["verdict"], "NOK");
+            assert_eq!(parsed(response.map_err(TaskError::Sent))["verdict"], "NOK");
         }
-        assert_eq!(parsed(export.respond(&unstated, &nothing))["verdict"], "OK");
+        assert_eq!(parsed(export.respond(&unstated, &nothing).map_err(TaskError::Sent))["verdict"], "OK");
         assert!(is_dynamic || export.load(&unstated).unwrap().2.unknown_setting().is_some());
 
         let stated = format!("{unstated}\nbackground = '{background}'");
         assert_found(export.respond(&stated, &defect), class);
         for other in (0..=count).filter(|slot| *slot != first_id + class) {
-            assert_eq!(parsed(export.respond(&stated, &outputs(other)))["verdict"], "OK");
+            assert_eq!(
+                parsed(export.respond(&stated, &outputs(other)).map_err(TaskError::Sent))["verdict"],
+                "OK"
+            );
         }
         assert_eq!(export.load(&stated).unwrap().2.unknown_setting(), None);
     }
