@@ -17,11 +17,10 @@ use lineside_wire::display::printable;
 use serde_json::{Value, json};
 
 use self::access::{failure, with_watchdog};
-use super::models::size;
 use crate::{
     config::Config,
     exit::{Exit, Failure, Outcome},
-    output::{FormatArgs, Table, utc},
+    output::{FormatArgs, Table, size, utc},
     shared_args::SettingsArgs,
 };
 

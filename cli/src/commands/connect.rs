@@ -18,8 +18,8 @@ use lineside_client::{AskError, Client, ConnectError};
 use lineside_wire::{Empty, FaultCode, MemberRow, MembersResult, method};
 
 pub(crate) use self::admin::admin;
-use super::certs::local_authority::unusable_identity;
 use crate::{
+    commands::unusable::unusable_identity,
     config::{ADDRESS_FILE, Config, DEFAULT_PORT},
     exit::{Exit, Failure, OrFail as _, Outcome},
     member::{AddressFile, state_directory},

@@ -3,7 +3,6 @@
 mod file;
 mod inputs;
 mod outputs;
-pub(super) mod prediction;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -17,7 +16,7 @@ use tokio::time::Instant;
 use super::connect::{ConnectArgs, call_failed, label};
 use crate::{
     exit::{Exit, Failure, Outcome},
-    output::{self, Format, FormatArgs},
+    output::{self, Format, FormatArgs, prediction},
 };
 use anyhow::anyhow;
 use file::FileKind;

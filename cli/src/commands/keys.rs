@@ -19,11 +19,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
-    certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority},
+    certs::local_authority::{AuthorityArgs, LocalAuthority, seconds},
     connect::{ask_from_here, identity_here, members},
     gateway_url,
 };
 use crate::{
+    commands::unusable::unusable_authority,
     exit::{Exit, Failure, Outcome},
     member::GatewayUrl,
     output::{self, Format, FormatArgs, Table, WithFormat, until, utc},

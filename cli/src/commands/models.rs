@@ -16,8 +16,6 @@ mod sign;
 mod teach;
 pub(super) mod versions;
 
-pub(crate) use list::size;
-
 use std::time::Duration;
 
 use clap::{Args, Subcommand};

@@ -15,9 +15,9 @@ use serde::Serialize;
 use super::{
     connect::{ConnectArgs, call_failed, label, members},
     models::versions::{LOAD_TIMEOUT, confirm_withdrawal, describe_serving, listed, wait, warn_unreachable},
-    stations,
 };
 use crate::{
+    commands::station_list,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table},
 };
@@ -150,13 +150,15 @@ async fn decide(
     let is_recorded =
         holders.iter().any(|row| row.member.as_ref().is_some_and(|member| member.shared.is_some()));
     match order {
-        RolloutOrder::Promote => stations::confirm(client, PairChange::Promoted(name, version), None).await?,
+        RolloutOrder::Promote => {
+            station_list::confirm(client, PairChange::Promoted(name, version), None).await?;
+        }
         RolloutOrder::Abort if is_recorded => {
             confirm_withdrawal(client, &rows, name, &[version].into()).await?;
         }
         RolloutOrder::Abort => {
             warn_unreachable(&rows, name, &[version].into());
-            stations::confirm(client, PairChange::Withdrawn(name, &[version].into()), None).await?;
+            station_list::confirm(client, PairChange::Withdrawn(name, &[version].into()), None).await?;
         }
     }
     Ok(rows)

@@ -8,16 +8,18 @@ use std::{fmt::Write as _, time::Duration};
 
 use clap::{Args, Subcommand};
 use lineside_certs::roles;
-use lineside_client::{AskError, Client, Standing};
+use lineside_client::{AskError, Client};
 use lineside_gateway::stations::{ActiveMember, Part, StationList, SwitchParams, TriggerParams};
-use lineside_member::PairChange;
 use lineside_mesh::Destination;
-use lineside_wire::{Empty, MemberRow, display::one_line};
+use lineside_wire::{MemberRow, display::one_line};
 use serde_json::Value;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use self::revisions::{Action, ChangeArgs};
-use super::connect::{ConnectArgs, call_failed, members};
+use super::{
+    connect::{ConnectArgs, call_failed},
+    station_list::{gateway, stations},
+};
 use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table},
@@ -28,9 +30,6 @@ const TRIGGER_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Timeout for a switch: more than the member's own timeout plus its search for the station.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Timeout for the stations in `lineside status`. A gateway waits up to 2 s for the other gateways.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `lineside stations`.
 #[derive(Debug, Args)]
@@ -158,70 +157,6 @@ impl CommonArgs {
         let format = self.format.output;
         self.connect.run(async move |client| command(client, &gateway(client).await?, format).await)
     }
-}
-
-/// Chooses a live gateway. Prefers the local one, which also knows the stations in its own file that are not running.
-fn choose_gateway<'a>(client: &Client, rows: &'a [MemberRow]) -> Option<&'a MemberRow> {
-    let gateways = rows.iter().filter(|row| {
-        row.state.parse() == Ok(Standing::Alive) && row.member.as_ref().is_some_and(|member| member.gateway)
-    });
-    gateways.min_by_key(|row| row.node != client.node())
-}
-
-async fn gateway(client: &Client) -> Result<MemberRow, Failure> {
-    let rows = members(client).await?.members;
-    choose_gateway(client, &rows).cloned().ok_or_else(|| {
-        let remedy = "start one with `lineside up` or `lineside gateway`";
-        Failure::new(Exit::Degraded, "no station runs", "stations need a gateway, and none is alive", remedy)
-    })
-}
-
-async fn stations(client: &Client, gateway: &MemberRow) -> Result<StationList, Failure> {
-    client
-        .ask_member(gateway.node, roles::STATIONS_LIST, &Empty {})
-        .await
-        .map_err(|error| call_failed(&error))
-}
-
-/// Lists the stations, and warns of gateways that do not respond. Without a gateway, no station runs.
-pub(super) async fn known(client: &Client) -> StationList {
-    let Ok(gateway) = gateway(client).await else { return StationList::default() };
-    let list = stations(client, &gateway).await;
-    let list = list.unwrap_or_else(|_| StationList { stations: Vec::new(), unreachable: vec![gateway.name] });
-    if !list.unreachable.is_empty() {
-        let names = output::abbreviated_list(&list.unreachable);
-        output::note(format_args!("warning: {names} does not respond, so its stations may be missing here"));
-    }
-    list
-}
-
-/// Lists the stations for `lineside status`, which must not fail or hang with a gateway.
-pub(super) async fn for_status(client: &Client, rows: &[MemberRow]) -> StationList {
-    let Some(gateway) = choose_gateway(client, rows) else { return StationList::default() };
-    match timeout(STATUS_TIMEOUT, stations(client, gateway)).await {
-        Ok(Ok(list)) => list,
-        Ok(Err(_)) | Err(_) => StationList { stations: Vec::new(), unreachable: vec![gateway.name.clone()] },
-    }
-}
-
-/// Lists the stations by a fresh member list, without printing warnings.
-pub(super) async fn current(client: &Client) -> StationList {
-    match members(client).await {
-        Ok(list) => Box::pin(for_status(client, &list.members)).await,
-        Err(_) => StationList { stations: Vec::new(), unreachable: vec!["the cluster".to_owned()] },
-    }
-}
-
-/// Waits until the pairs confirm a change.
-pub(super) async fn confirm(
-    client: &Client,
-    change: PairChange<'_>,
-    before: Option<StationList>,
-) -> Result<(), Failure> {
-    Box::pin(change.confirm(before, || current(client))).await.map_err(|why| {
-        let remedy = "it takes effect when that member gets it: see `lineside status`, and stop the line if it cannot wait";
-        Failure::new(Exit::Degraded, "the change is stored, but not confirmed", why, remedy)
-    })
 }
 
 fn write_list(list: &StationList, format: Format) -> Outcome {

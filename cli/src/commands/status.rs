@@ -24,6 +24,7 @@ use super::{
     redundancy, stations,
 };
 use crate::{
+    commands::station_list,
     exit::{Exit, Outcome},
     output::{self, Format, FormatArgs},
 };
@@ -66,7 +67,7 @@ impl StatusArgs {
             let now = unix_seconds(wall_clock());
             let rows = list.members.as_slice();
             let (stations, holdings) = tokio::join!(
-                Box::pin(stations::for_status(client, rows)),
+                Box::pin(station_list::for_status(client, rows)),
                 Box::pin(redundancy::holdings(client, rows))
             );
             let backup = |row: &MemberRow| {

@@ -12,10 +12,11 @@ use lineside_wire::{Role, duration};
 use serde::Serialize;
 
 use super::{
-    certs::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority},
+    certs::local_authority::{AuthorityArgs, LocalAuthority, seconds},
     connect::running_here,
 };
 use crate::{
+    commands::unusable::unusable_authority,
     exit::{Exit, Failure, Outcome},
     member,
     output::{self, Format, FormatArgs, Table, WithFormat, until, utc},

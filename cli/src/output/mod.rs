@@ -1,5 +1,6 @@
 //! All terminal output: data goes to stdout, and progress to stderr.
 
+pub(crate) mod prediction;
 mod progress;
 mod relative;
 mod table;
@@ -14,7 +15,7 @@ use anyhow::Context as _;
 use clap::{Arg, ArgAction};
 
 pub(crate) use progress::Progress;
-pub(crate) use relative::{ago, ahead, percent, time_us, until, utc};
+pub(crate) use relative::{ago, ahead, percent, size, time_us, until, utc};
 pub(crate) use table::Table;
 
 /// How a command writes its data.

@@ -1,4 +1,4 @@
-//! Formats times, durations and percentages for people.
+//! Formats times, durations, sizes and percentages for people.
 
 use std::time::Duration;
 
@@ -65,6 +65,19 @@ pub(crate) fn time_us(micros: u64) -> String {
         0..1_000 => format!("{micros}us"),
         1_000..1_000_000 => scaled(micros as f64 / 1e3, "ms"),
         _ => scaled(micros as f64 / 1e6, "s"),
+    }
+}
+
+/// Formats a number of bytes in binary units.
+pub(crate) fn size(bytes: u64) -> String {
+    let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    match units.into_iter().find(|(_, power)| 1 << power <= bytes) {
+        // Truncated to one decimal place.
+        Some((unit, power)) => {
+            let tenths = (bytes >> (power - 10)).saturating_mul(10) >> 10;
+            format!("{}.{} {unit}", tenths / 10, tenths % 10)
+        }
+        None => format!("{bytes} B"),
     }
 }
 

@@ -7,10 +7,10 @@ use lineside_certs::read_passphrase;
 use zeroize::Zeroizing;
 
 use crate::{
-    commands::models::size,
     config::Config,
     exit::{Exit, Failure, OrFail as _},
     output,
+    output::size,
 };
 
 /// Reads the passphrase from `file`, else from the configured file, else from the terminal. If `is_new`, the prompt

@@ -20,10 +20,11 @@ use super::{
     describe_gap, other_notes, stores,
 };
 use crate::{
-    commands::{connect::running_here, models::size},
+    commands::connect::running_here,
     config::{Config, ConfigSource, Origin},
     exit::{Exit, Failure, OrFail as _, Outcome},
     member, output,
+    output::size,
 };
 
 const NO_BACKUP: &str = "no backup was made";

@@ -22,9 +22,8 @@ use super::{
     describe_gap, other_notes, stores,
 };
 use crate::{
-    commands::models::size,
     exit::{Exit, Failure, Outcome},
-    output::{self, utc},
+    output::{self, size, utc},
 };
 
 const FAILED: &str = "the drill failed";

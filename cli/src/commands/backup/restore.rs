@@ -11,12 +11,12 @@ use super::{
     describe_gap, other_notes,
 };
 use crate::{
-    commands::{member::token, models::size, passphrase::PassphraseArgs},
+    commands::{member::token, passphrase::PassphraseArgs},
     config::Log,
     exit::{Exit, Failure, Outcome},
     log,
     member::{OldIdentity, ReplaceOptions, Restore, Restored},
-    output::{self, FormatArgs, utc},
+    output::{self, FormatArgs, size, utc},
     shared_args::SettingsArgs,
 };
 

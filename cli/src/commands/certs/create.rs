@@ -8,9 +8,10 @@ use lineside_wire::Role;
 
 use super::{
     identity_json,
-    local_authority::{AuthorityArgs, now, unusable_authority, unusable_identity},
+    local_authority::{AuthorityArgs, now},
 };
 use crate::{
+    commands::unusable::{unusable_authority, unusable_identity},
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Format},
     shared_args::{SettingsArgs, flags},

@@ -9,9 +9,12 @@ use lineside_mesh::{CallFailure, Destination, Outbound};
 use lineside_wire::{Empty, MemberRow, NodeId, PayloadBuilder, Role, decode_part, display::printable};
 use tokio::time::timeout;
 
-use super::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority, unusable_identity};
+use super::local_authority::{AuthorityArgs, LocalAuthority};
 use crate::{
-    commands::connect::{connect, identity_here, members_from_here, running_here, runtime},
+    commands::{
+        connect::{connect, identity_here, members_from_here, running_here, runtime},
+        unusable::{unusable_authority, unusable_identity},
+    },
     config::Config,
     exit::{Exit, Failure, Outcome},
     member::HostAdded,

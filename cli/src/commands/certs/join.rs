@@ -7,9 +7,9 @@ use clap::Args;
 use lineside_certs::{Identity, Token};
 use lineside_wire::Role;
 
-use super::{create::check_free, identity_json, local_authority::unusable_identity};
+use super::{create::check_free, identity_json};
 use crate::{
-    commands::connect::runtime,
+    commands::{connect::runtime, unusable::unusable_identity},
     exit::{Exit, OrFail as _, Outcome},
     output::{self, Format, utc},
     shared_args::SettingsArgs,

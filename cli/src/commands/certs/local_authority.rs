@@ -3,22 +3,17 @@
 use std::{path::PathBuf, time::SystemTime};
 
 use clap::Args;
-use lineside_certs::{
-    AUTHORITY_DIRECTORY, Authority, AuthorityError, Clock, IDENTITY_DIRECTORY, Identity, IdentityError,
-};
+use lineside_certs::{AUTHORITY_DIRECTORY, Authority, AuthorityError, Clock, IDENTITY_DIRECTORY, Identity};
 use lineside_wire::time::unix_seconds;
 
 use crate::{
-    commands::{connect::running_here, passphrase::PassphraseArgs},
+    commands::{connect::running_here, passphrase::PassphraseArgs, unusable::unusable_authority},
     config::Config,
-    exit::{Exit, Failure},
+    exit::Failure,
     member::state_directory,
     output,
     shared_args::SettingsArgs,
 };
-
-/// The remedy for an error whose message already contains one.
-const NO_REMEDY: &str = "";
 
 /// The flags of every command that uses the authority's key.
 #[derive(Clone, Debug, Default, Args)]
@@ -110,57 +105,4 @@ pub(crate) fn now() -> SystemTime {
 /// Converts a time to seconds since 1970.
 pub(crate) fn seconds(at: SystemTime) -> u64 {
     unix_seconds(at)
-}
-
-/// Converts an error in using or changing the CA into a command's failure.
-pub(crate) fn unusable_authority(what: &str, error: &AuthorityError) -> Failure {
-    let remedy = match error {
-        AuthorityError::Held => NO_REMEDY,
-        AuthorityError::File { .. } => {
-            "nothing was changed; free disk space, and check that the files belong to this user and are \
-             writable"
-        }
-        AuthorityError::WrongPassphrase(_) => {
-            "try again; spaces at the end of a file's line count. A forgotten passphrase cannot be recovered: use a \
-             backup from before it was set, or another CA host"
-        }
-        _ => NO_REMEDY,
-    };
-    Failure::new(exit_of_authority(error), what, error, remedy)
-}
-
-/// Converts an error in using or writing an identity into a command's failure.
-pub(crate) fn unusable_identity(what: &str, error: &IdentityError) -> Failure {
-    Failure::new(exit_of_identity(error), what, error, NO_REMEDY)
-}
-
-/// Returns the exit code for a CA error. Damaged or unsafely accessible files are a configuration error, because a
-/// retry does not help.
-fn exit_of_authority(error: &AuthorityError) -> Exit {
-    let is_file_problem = matches!(
-        error,
-        AuthorityError::Incomplete(_)
-            | AuthorityError::Unsafe(_)
-            | AuthorityError::Damaged { .. }
-            | AuthorityError::Newer(_)
-    );
-    if is_file_problem { Exit::Config } else { Exit::Failure }
-}
-
-/// Like [`exit_of_authority`], for an identity's error.
-fn exit_of_identity(error: &IdentityError) -> Exit {
-    if let IdentityError::Authority(error) = error {
-        return exit_of_authority(error);
-    }
-    let is_file_problem = matches!(
-        error,
-        IdentityError::Incomplete(_)
-            | IdentityError::Unsafe(_)
-            | IdentityError::Damaged { .. }
-            | IdentityError::KeyMismatch(_)
-            | IdentityError::ForeignAuthority(_)
-            | IdentityError::NoMember { .. }
-            | IdentityError::Retired { .. }
-    );
-    if is_file_problem { Exit::Config } else { Exit::Failure }
 }

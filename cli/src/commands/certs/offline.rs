@@ -16,11 +16,14 @@ use lineside_wire::{NodeId, Role};
 use super::{
     create::create_private_directory,
     identity_json,
-    local_authority::{AuthorityArgs, seconds, unusable_authority, unusable_identity},
+    local_authority::{AuthorityArgs, seconds},
     pem_file::PemFile,
 };
 use crate::{
-    commands::connect::running_here,
+    commands::{
+        connect::running_here,
+        unusable::{unusable_authority, unusable_identity},
+    },
     config::Config,
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Format, utc},

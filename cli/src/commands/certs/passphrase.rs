@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority};
+use super::local_authority::{AuthorityArgs, LocalAuthority};
 use crate::{
     commands::{
         connect::{members_from_here, running_here},
         passphrase,
+        unusable::unusable_authority,
     },
     exit::{Exit, Failure, Outcome},
     output::{self, Format},

@@ -7,8 +7,9 @@ use lineside_certs::{Identity, IssuedRow, Revoke};
 use lineside_wire::{NodeId, display::printable};
 use serde::Serialize;
 
-use super::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority};
+use super::local_authority::{AuthorityArgs, LocalAuthority, seconds};
 use crate::{
+    commands::unusable::unusable_authority,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table, ago, until},
 };

@@ -11,9 +11,12 @@ use lineside_client::Standing;
 use lineside_wire::{MemberRow, NodeId, Role, display::printable};
 use serde::Serialize;
 
-use super::local_authority::{AuthorityArgs, LocalAuthority, seconds, unusable_authority, unusable_identity};
+use super::local_authority::{AuthorityArgs, LocalAuthority, seconds};
 use crate::{
-    commands::connect::{members_from_here, running_here},
+    commands::{
+        connect::{members_from_here, running_here},
+        unusable::{unusable_authority, unusable_identity},
+    },
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Format, FormatArgs, Table, WithFormat, until},
 };

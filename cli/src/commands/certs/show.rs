@@ -14,8 +14,9 @@ use lineside_certs::{
 use lineside_wire::{ClusterId, NodeId, Role, TrustList, decode_part, display::printable};
 use serde::Serialize;
 
-use super::local_authority::{seconds, unusable_identity};
+use super::local_authority::seconds;
 use crate::{
+    commands::unusable::unusable_identity,
     exit::{Exit, Failure, OrFail as _, Outcome},
     member::state_directory,
     output::{self, Format, FormatArgs, Table, until, utc},

@@ -22,7 +22,7 @@ use crate::{
         connect::{ConnectArgs, call_failed, label, not_answered_by, runtime},
         drain::Operator,
         passphrase::PassphraseArgs,
-        redundancy, stations,
+        redundancy, station_list,
     },
     config::{BrokerChange, Settings},
     exit::{Exit, Failure, Outcome},
@@ -197,12 +197,13 @@ pub(in crate::commands) async fn push(
             })?;
             restart_all(&push, rows, rolling, progress).await
         };
-        let before = stations::current(client).await;
+        let before = station_list::current(client).await;
         push.leased(&members, Box::pin(work)).await?;
         // An unsigned push has no revision, and changes only this member.
         if let Some(id) = push.id() {
             let changed = checked.into_values().flat_map(|result| result.live).collect();
-            stations::confirm(client, PairChange::settings(text, id.counter, changed), Some(before)).await?;
+            station_list::confirm(client, PairChange::settings(text, id.counter, changed), Some(before))
+                .await?;
         }
         Box::pin(warn_of_addresses(client, text)).await;
     }
@@ -223,7 +224,7 @@ async fn warn_of_addresses(client: &Client, text: &str) {
     if pairs.is_empty() && pushed.config.gateway.virtual_ip.is_none() {
         return;
     }
-    for warning in address_warnings(&pairs, || stations::current(client)).await {
+    for warning in address_warnings(&pairs, || station_list::current(client)).await {
         output::note(format_args!("warning: {}", one_line(&warning)));
     }
 }
@@ -271,7 +272,7 @@ async fn restart_all(
         if step == SettingsStep::Restart {
             let outcome = restart(push, row, &name, progress).await;
             confirmed.extend(outcome.is_ok().then_some(node));
-            rolling.record_restart(outcome);
+            rolling.record_restart(outcome.map_err(anyhow::Error::msg));
         } else if let Err(error) = push.ask(node, step).await {
             unreached.insert(node);
             if step == SettingsStep::Keep {
@@ -360,7 +361,7 @@ async fn wait_until_healthy(
                         if now.is_some_and(is_draining) {
                             until = Instant::now() + HEALTHY_TIMEOUT;
                         }
-                        missing
+                        missing.to_string()
                     }
                 }
             }
@@ -422,7 +423,7 @@ async fn check_blocks(
     if pushed.is_empty() || members.len() == rows.len() {
         return Ok(());
     }
-    let mut running = stations::known(client).await.stations;
+    let mut running = station_list::known(client).await.stations;
     running.retain(|row| !row.get("member").and_then(Value::as_str).is_some_and(is_target));
     let Some(why) = pushed.iter().find_map(|station| running.iter().find_map(|row| overlap(station, row)))
     else {

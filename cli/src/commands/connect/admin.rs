@@ -12,8 +12,8 @@ use lineside_wire::{Role, method};
 use super::{ConnectArgs, ConnectOptions, check_role, run_as};
 use crate::{
     commands::{
-        certs::local_authority::{unusable_authority, unusable_identity},
         passphrase::PassphraseArgs,
+        unusable::{unusable_authority, unusable_identity},
     },
     config::Config,
     exit::{Exit, Failure, Outcome},

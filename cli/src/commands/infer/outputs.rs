@@ -8,10 +8,10 @@ use lineside_gateway::upstream::UNSURE;
 use lineside_wire::{Datatype, Parameter};
 use serde_json::{Map, Value, json};
 
-use crate::output::time_us;
-
-/// The maximum number of elements of an output that the text shows. `-o json` has all.
-const SHOWN_MAX: usize = 16;
+use crate::output::{
+    prediction::{lines, shortened},
+    time_us,
+};
 
 /// Returns the response as one JSON object, with elements flattened in row-major order. A prediction's fields replace
 /// `outputs`.
@@ -62,8 +62,7 @@ pub(super) fn text(
     node_name: &str,
     took: Duration,
 ) -> String {
-    let mut lines =
-        prediction.map_or_else(|| response.outputs().iter().map(line).collect(), super::prediction::lines);
+    let mut lines = prediction.map_or_else(|| response.outputs().iter().map(line).collect(), lines);
     let time = |time: Duration| time_us(micros(time));
     lines.push(format!(
         "{} version {} on {node_name}, attempts {}, queued {}, ran {}, total {}",
@@ -101,16 +100,6 @@ fn route_parameter<'a>(response: &'a Answer, field: &str) -> Option<&'a str> {
 fn line(output: &Output) -> String {
     let dims: Vec<_> = output.shape().iter().map(ToString::to_string).collect();
     format!("{} {}[{}] = {}", output.name(), output.datatype(), dims.join(","), shortened(&elements(output)))
-}
-
-/// Formats the first elements in brackets, with the number of omitted ones.
-pub(super) fn shortened(elements: &[Value]) -> String {
-    let shown: Vec<_> = elements.iter().take(SHOWN_MAX).map(ToString::to_string).collect();
-    let more = match elements.len().saturating_sub(SHOWN_MAX) {
-        0 => String::new(),
-        more => format!(", … {more} more"),
-    };
-    format!("[{}{more}]", shown.join(", "))
 }
 
 fn micros(time: Duration) -> u64 {

@@ -9,8 +9,9 @@ use lineside_wire::{KeyLimit, Rate};
 use super::{KeyList, ListedKey, describe_limit, select, without_secret};
 use crate::{
     commands::{
-        certs::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority},
+        certs::local_authority::{AuthorityArgs, LocalAuthority},
         connect::local_user,
+        unusable::unusable_authority,
     },
     exit::{Exit, Failure, Outcome},
     output::Format,

@@ -12,12 +12,12 @@ use lineside_node::{
 };
 use lineside_wire::display::printable;
 
-use super::list::{TaskLine, batching_text, size, specs, task_lines};
+use super::list::{TaskLine, batching_text, specs, task_lines};
 use crate::{
     config::Config,
     exit::{Exit, Failure, Outcome},
     member,
-    output::{self, Format, FormatArgs, Table},
+    output::{self, Format, FormatArgs, Table, size},
     shared_args::{SettingsArgs, flags},
 };
 

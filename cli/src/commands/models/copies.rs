@@ -8,13 +8,10 @@ use lineside_distribution::{Machine, asked_copies, place};
 use lineside_wire::{MemberRow, ModelCopy, ModelName, ModelRemoval, SharedModels};
 use serde::Serialize;
 
-use super::{
-    super::connect::{ConnectArgs, label, members},
-    list::size,
-};
+use super::super::connect::{ConnectArgs, label, members};
 use crate::{
     exit::{Exit, Outcome},
-    output::{self, Format, FormatArgs, Table},
+    output::{self, Format, FormatArgs, Table, size},
 };
 
 /// How many times, and how often, a push polls for the announcement of its replica.

@@ -11,7 +11,7 @@ use lineside_member::check_rollback;
 use lineside_wire::{MemberRow, ModelName, ModelVersion, RollbackParams};
 
 use crate::{
-    commands::stations,
+    commands::station_list,
     exit::{Exit, Failure},
     output,
 };
@@ -32,7 +32,7 @@ impl Change<'_> {
         if self.withdrawn.is_empty() {
             return;
         }
-        let stations = stations::known(client).await;
+        let stations = station_list::known(client).await;
         let dependents =
             Dependents::find(self.model, |version| self.withdrawn.contains(&version), rows, &stations);
         for effect in self.effects(&dependents) {
@@ -67,7 +67,7 @@ impl Change<'_> {
 
 /// Prints the pipelines and stations that use a model that was just pushed.
 pub(super) async fn note_users(client: &Client, rows: &[MemberRow], model: &ModelName) {
-    let names = Dependents::find(model, |_| false, rows, &stations::known(client).await).names();
+    let names = Dependents::find(model, |_| false, rows, &station_list::known(client).await).names();
     if !names.is_empty() {
         output::note(format_args!("{model} is used by {}", names.join(", ")));
     }
@@ -81,7 +81,7 @@ pub(super) async fn confirm_rollback(
     params: &RollbackParams,
 ) -> Result<Option<ModelVersion>, Failure> {
     let model = &params.name;
-    let dependents = Dependents::find(model, |_| true, rows, &stations::known(client).await);
+    let dependents = Dependents::find(model, |_| true, rows, &station_list::known(client).await);
     if dependents.names().is_empty() {
         return Ok(None);
     }

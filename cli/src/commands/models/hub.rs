@@ -15,14 +15,13 @@ use tokio::{runtime::Runtime, time::Instant};
 
 use super::{
     super::connect::{members, runtime},
-    list::size,
     pull::PullOptions,
     push::PushArgs,
     versions::distributing_members,
 };
 use crate::{
     exit::{Exit, Failure, OrFail as _, Outcome, indented},
-    output::{self, Format, Progress},
+    output::{self, Format, Progress, size},
 };
 
 /// The minimum interval between redraws of the progress bar.

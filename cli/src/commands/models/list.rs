@@ -12,7 +12,7 @@ use lineside_wire::{
 use serde::Serialize;
 
 use super::super::connect::label;
-use crate::output::{Table, time_us};
+use crate::output::{Table, size, time_us};
 
 /// A model as the list shows it.
 #[derive(Debug, Serialize)]
@@ -339,19 +339,6 @@ pub(super) fn batching_text(engine: &EngineInfo) -> String {
         let _ = write!(text, ", preferring {:?}", batching.preferred_sizes);
     }
     text
-}
-
-/// Formats a number of bytes in binary units.
-pub(crate) fn size(bytes: u64) -> String {
-    let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    match units.into_iter().find(|(_, power)| 1 << power <= bytes) {
-        // Truncated to one decimal place.
-        Some((unit, power)) => {
-            let tenths = (bytes >> (power - 10)).saturating_mul(10) >> 10;
-            format!("{}.{} {unit}", tenths / 10, tenths % 10)
-        }
-        None => format!("{bytes} B"),
-    }
 }
 
 /// Appends a line of [`details`], unless the value is empty. Names and reasons come from other machines, so control

@@ -33,13 +33,12 @@ use super::{
     copies::note_single_disk,
     dependents::note_users,
     hub::Source,
-    list::size,
     versions::{POLL_INTERVAL, distributing_members},
 };
 use crate::{
-    commands::{passphrase::PassphraseArgs, records::source::serving, stations},
+    commands::{passphrase::PassphraseArgs, records::source::serving, station_list},
     exit::{Exit, Failure, OrFail as _, Outcome},
-    output::{self, Format, FormatArgs, Progress},
+    output::{self, Format, FormatArgs, Progress, size},
 };
 
 /// `lineside models push`.
@@ -282,7 +281,8 @@ impl Upload {
             ));
         }
         let manifest = result.manifest.to_string();
-        stations::confirm(client, PairChange::Pushed(&push.name, result.version, &manifest), None).await?;
+        station_list::confirm(client, PairChange::Pushed(&push.name, result.version, &manifest), None)
+            .await?;
         Ok(PushReport {
             name: push.name,
             version: result.version,

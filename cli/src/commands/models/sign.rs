@@ -13,10 +13,7 @@ use serde::Serialize;
 
 use super::push::{inherit, temporary_directory};
 use crate::{
-    commands::{
-        certs::local_authority::{AuthorityArgs, unusable_authority},
-        connect::ConnectArgs,
-    },
+    commands::{certs::local_authority::AuthorityArgs, connect::ConnectArgs, unusable::unusable_authority},
     exit::{Exit, Failure, Outcome},
     output::{self, FormatArgs},
 };

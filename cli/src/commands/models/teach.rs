@@ -35,7 +35,7 @@ use crate::{
     commands::{
         connect::members,
         records::{CommonArgs, source::Source},
-        stations,
+        station_list,
     },
     exit::{Exit, Failure, Outcome},
     output::{self, Format, Progress},
@@ -167,7 +167,7 @@ impl TeachArgs {
                 }
                 inputs.serving = Box::pin(serving::find(client, &self.name, store.work())).await?;
                 if let Some(station) = &self.records {
-                    let mut listed = stations::known(client).await.stations.into_iter();
+                    let mut listed = station_list::known(client).await.stations.into_iter();
                     let row = listed.find(|row| row.get("name").is_some_and(|name| name == station));
                     let station_row = row.map(serde_json::Value::Object).unwrap_or_default();
                     // Use the region of the model's recipe, if the station has one.

@@ -20,7 +20,7 @@ use super::{
     dependents::{Change, confirm_rollback},
 };
 use crate::{
-    commands::stations,
+    commands::station_list,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table, abbreviated_list, utc},
 };
@@ -141,7 +141,7 @@ pub(crate) async fn confirm_withdrawal(
     let (mesh, deadline) = (client.pool().transport(), Instant::now() + LOAD_TIMEOUT);
     let enforced = Box::pin(await_withdrawal(mesh, rows, (model, versions), deadline)).await;
     enforced.map_err(|fault| Failure::new(Exit::Failure, fault.message, "", ""))?;
-    stations::confirm(client, PairChange::Withdrawn(model, versions), None).await
+    station_list::confirm(client, PairChange::Withdrawn(model, versions), None).await
 }
 
 /// Warns about the members that had one of these versions in service, and cannot be told of its withdrawal.

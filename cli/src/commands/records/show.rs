@@ -9,9 +9,8 @@ use serde_json::Value;
 
 use super::{CommonArgs, unwritable};
 use crate::{
-    commands::{infer::prediction, models::size},
     exit::{Exit, Failure, Outcome},
-    output::{self, Table},
+    output::{self, Table, prediction, size},
 };
 
 /// `lineside records show`.

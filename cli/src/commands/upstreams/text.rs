@@ -6,10 +6,7 @@ use lineside_gateway::upstream_report::{BudgetRow, UpstreamReport, UpstreamRow};
 use lineside_wire::display::printable;
 
 use super::{GatewayChecks, HOW_TO_ADD, Listing};
-use crate::{
-    commands::models::size,
-    output::{Table, percent, time_us},
-};
+use crate::output::{Table, percent, size, time_us};
 
 /// Replaces the gateway's name in the rows of sums.
 const ALL: &str = "(all)";

@@ -4,11 +4,13 @@ use lineside_client::Answer;
 use lineside_wire::Task;
 use serde_json::{Map, Value};
 
-use super::outputs::shortened;
 use crate::exit::{Exit, Failure};
 
+/// The maximum number of elements of an output that the text shows. `-o json` has all.
+const SHOWN_MAX: usize = 16;
+
 /// Parses the prediction in a response into its fields.
-pub(super) fn read(response: &Answer) -> Result<Map<String, Value>, Failure> {
+pub(crate) fn read(response: &Answer) -> Result<Map<String, Value>, Failure> {
     let blobs = response.output(Task::PREDICTION).and_then(|output| output.to_blobs()).unwrap_or_default();
     let fields = blobs.first().and_then(|blob| serde_json::from_slice(blob).ok());
     fields.ok_or_else(|| Failure::new(Exit::Failure, "the response contains no prediction", "", ""))
@@ -121,6 +123,16 @@ fn row(entry: &Value, position: u64) -> String {
 
 fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or(f64::NAN)
+}
+
+/// Formats the first elements in brackets, with the number of omitted ones.
+pub(crate) fn shortened(elements: &[Value]) -> String {
+    let shown: Vec<_> = elements.iter().take(SHOWN_MAX).map(ToString::to_string).collect();
+    let more = match elements.len().saturating_sub(SHOWN_MAX) {
+        0 => String::new(),
+        more => format!(", … {more} more"),
+    };
+    format!("[{}{more}]", shown.join(", "))
 }
 
 #[cfg(test)]
