@@ -3,6 +3,9 @@
 //! A change is recorded as pending before `settings.toml` is touched. After a crash or a trial, the text of that file
 //! therefore shows whether the change was kept.
 
+mod diagnosis;
+mod transaction;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -17,7 +20,7 @@ use lineside_certs::{
 use lineside_disk as disk;
 use lineside_disk::StateFile;
 use lineside_member_config::{
-    ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings, Stamp,
+    Config, ConfigSource, PushedSettings, Settings, Stamp,
     merge::entries,
     revisions::{REVISIONS_MAX, RevisionLog, requires_keys},
     trim_superseded,
@@ -427,50 +430,6 @@ impl SettingsStore {
         if needs_restart { self.restart() } else { self.keep() }.map(|()| invalid)
     }
 
-    fn diagnose(&self, now: Instant) -> io::Result<Vec<Diagnostic>> {
-        let log = &self.record.log;
-        let mut found: Vec<_> =
-            log.rolled_back(&self.labels).into_iter().map(diagnostics::rolled_back).collect();
-        found.extend(self.unverified.iter().map(|(id, (reason, _))| diagnostics::unverified(*id, *reason)));
-        found.extend(self.pushed.guard().map(|_| diagnostics::guarded(self.record.joining)));
-        found.extend(self.is_waiting.then(diagnostics::waiting));
-        if self.pushed.is_new() {
-            // The file is expected to differ during a change. Only an unsigned push can stay in that state.
-            let is_abandoned = self.record.pending.is_none() && self.lease_until <= now;
-            found.extend(
-                (is_abandoned && !log.outstanding(&self.labels).is_empty()).then(diagnostics::blocked),
-            );
-            return Ok(found);
-        }
-        let current = self.text()?;
-        found.extend(diagnostics::drift(&log.drift(&current, &self.labels)));
-        found.extend(diagnostics::unsigned(&log.unsigned(&current, &self.labels)));
-        found.extend(self.overridden(&current));
-        let files = self.source.settings().map(|loaded| loaded.pushed_files).unwrap_or_default();
-        found.extend(
-            files.iter().filter(|file| file.is_outside).map(|pushed| diagnostics::outside(&pushed.file)),
-        );
-        Ok(found)
-    }
-
-    /// Reports pushed keys to which the environment or a flag gives another value.
-    fn overridden(&self, current: &str) -> Vec<Diagnostic> {
-        let pushed = entries(current);
-        if pushed.is_empty() {
-            return Vec::new();
-        }
-        let (Ok(alone), Ok(all)) =
-            (Settings::load_file(&self.pushed.file(), current.as_bytes()), self.source.settings())
-        else {
-            return Vec::new();
-        };
-        let changed = ChangedKeys::between(&alone, &all);
-        let keys = changed.live.iter().chain(&changed.later).filter(|key| pushed.contains_key(*key));
-        keys.filter(|key| matches!(all.origin(key), Origin::Environment { .. } | Origin::Flag { .. }))
-            .map(|key| diagnostics::overridden(key, all.origin(key)))
-            .collect()
-    }
-
     /// On the CA host, signs revisions again under a new CA: members that join after the rotation do not trust the old
     /// one.
     fn renew_signatures(&mut self) {
@@ -507,71 +466,6 @@ impl SettingsStore {
                 tracing::warn!(error, "pushed settings cannot be signed under the new CA: push them again");
             }
         }
-    }
-
-    fn begin(&mut self, cause: Option<Cause>, text: &str) -> io::Result<()> {
-        let keys = self.changed_keys(text)?;
-        self.record.pending =
-            cause.map(|cause| Pending { cause, text: text.to_owned(), keys, restarted: false });
-        self.save()?;
-        self.pushed.replace(text.as_bytes())?;
-        self.effects.reloads = true;
-        Ok(())
-    }
-
-    fn restart(&mut self) -> io::Result<()> {
-        if let Some(pending) = &mut self.record.pending {
-            pending.restarted = true;
-        }
-        self.save()?;
-        self.pushed.order_trial()?;
-        self.effects.restarts = true;
-        Ok(())
-    }
-
-    fn keep(&mut self) -> io::Result<()> {
-        self.pushed.keep()?;
-        self.finish(true)
-    }
-
-    fn roll_back(&mut self) -> io::Result<()> {
-        self.pushed.take_back()?;
-        self.effects.reloads = true;
-        self.finish(false)
-    }
-
-    /// Records the outcome of a change that ended without this store: by a failed start, or before a crash.
-    fn settle(&mut self) -> io::Result<()> {
-        match &self.record.pending {
-            Some(pending) if !self.pushed.is_new() => self.finish(self.text()? == pending.text),
-            _ => Ok(()),
-        }
-    }
-
-    fn finish(&mut self, is_kept: bool) -> io::Result<()> {
-        let Some(Pending { cause, keys, restarted, .. }) = self.record.pending.take() else { return Ok(()) };
-        let ids = match cause {
-            Cause::Relay { revisions, .. } => revisions,
-            Cause::Push(revision) => {
-                let id = revision.header.id;
-                if is_kept {
-                    self.audit(&revision, &keys);
-                }
-                // A copy that was relayed in the meantime may be a later edition.
-                if is_kept && self.record.log.get(id).is_none() {
-                    self.record.insert(vec![revision]);
-                }
-                vec![id]
-            }
-        };
-        for id in ids {
-            if is_kept {
-                self.record.log.set_applied(id);
-            } else if restarted {
-                self.record.log.set_rolled_back(id);
-            }
-        }
-        self.save()
     }
 
     /// The keys that these settings set, change or unset. A revision's own do not tell: an undo may repeat all the others.
