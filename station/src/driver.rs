@@ -9,7 +9,7 @@ use tokio::{
 
 use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
 use lineside_wire::{
-    PART_BYTES_MAX, RequestClient,
+    ModelVersion, PART_BYTES_MAX, RequestClient,
     image_check::Cause,
     summary::{PredictionJson, Summary, VerdictWords},
     time::since_epoch,
@@ -68,7 +68,7 @@ struct Current {
     client: Option<RequestClient>,
     caller: Option<Caller>,
     image: Option<Image>,
-    model_version: Option<String>,
+    model_version: Option<ModelVersion>,
     prediction: Option<PredictionJson>,
     /// What the camera or the model said about its failure.
     failure: Option<(ErrorCode, String)>,

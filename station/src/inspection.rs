@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
-use lineside_wire::{RequestClient, image_check::Cause, summary::PredictionJson};
+use lineside_wire::{ModelVersion, RequestClient, image_check::Cause, summary::PredictionJson};
 
 use crate::{
     Recipe, StationConfig,
@@ -52,7 +52,7 @@ pub struct InspectRequest {
 #[derive(Clone, Debug)]
 pub struct ModelResponse {
     /// The version that ran.
-    pub model_version: Option<String>,
+    pub model_version: Option<ModelVersion>,
     /// The JSON object that `/predict` returns, with its summary.
     pub prediction: PredictionJson,
 }
@@ -114,7 +114,7 @@ pub struct Inspection {
     /// The model, pipeline or route. Empty if the recipe is unknown.
     pub model: String,
     /// The version that ran.
-    pub model_version: Option<String>,
+    pub model_version: Option<ModelVersion>,
     /// The model's response, if it came in time.
     pub prediction: Option<PredictionJson>,
     /// From the trigger to the image.
@@ -143,7 +143,7 @@ impl Inspection {
             recipe_revision: self.recipe_revision.clone(),
             error: self.error.clone(),
             model: self.model.clone(),
-            model_version: self.model_version.clone(),
+            model_version: self.model_version,
             prediction: None,
             client: None,
             image: None,

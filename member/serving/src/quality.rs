@@ -12,7 +12,7 @@ use lineside_gateway::{
 use lineside_member_config::Config;
 use lineside_records::quality::{Part, Quality, Warning};
 use lineside_station::Inspection;
-use lineside_wire::{Diagnostic, ModelVersion, Severity};
+use lineside_wire::{Diagnostic, Severity};
 use tokio::time::Instant;
 
 pub use self::baselines::BaselineWriter;
@@ -41,10 +41,9 @@ impl PredictionObserver for RequestObserver {
 /// Converts a station's inspection into a part for the quality monitor.
 pub fn part(inspection: &Inspection) -> Part {
     let verdict = inspection.result.verdict();
-    let version = inspection.model_version.as_ref().and_then(|version| version.parse().ok());
     let near = inspection.prediction.as_ref().and_then(|prediction| prediction.summary.near_limit);
     let near_limit = near.or_else(|| inspection.error.as_ref()?.image_check);
-    Part { version: version.map(ModelVersion), verdict, score: inspection.score, near_limit }
+    Part { version: inspection.model_version, verdict, score: inspection.score, near_limit }
 }
 
 /// Converts a quality warning into a diagnostic. Bad parts are not a fault of the cluster, so it stays healthy.

@@ -47,7 +47,7 @@ pub(super) fn of_inspection(inspection: &Inspection, images_kept: u32) -> NewRec
         recipe: inspection.recipe,
         recipe_revision: inspection.recipe_revision.clone(),
         model: inspection.model.clone(),
-        version: inspection.model_version.clone(),
+        version: inspection.model_version.map(|version| version.to_string()),
         verdict: inspection.result.verdict(),
         prediction: inspection.prediction.clone(),
         error: inspection

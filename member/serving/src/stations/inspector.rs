@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use lineside_gateway::{GatewayRpc, worker_pool};
 use lineside_member_control::cluster::state::ClusterState;
-use lineside_node::DecodedImage;
+use lineside_node::{DecodedImage, TaskError};
 use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse};
 use lineside_wire::{Fault, FaultCode, Parameters};
 
@@ -28,13 +28,11 @@ impl Inspector for GatewayInspector {
             if let Some(region) = recipe.region {
                 // Always use the worker pool, because a small file can hold a large image.
                 let crop = worker_pool::run(usize::MAX, move || {
-                    let image = DecodedImage::decode(image).map_err(|error| error.to_string())?;
-                    Ok((
-                        image.region_file(region).map_err(|error| error.to_string())?,
-                        image.region_warning(),
-                    ))
+                    let image = DecodedImage::decode(image)?;
+                    Ok((image.region_file(region)?, image.region_warning()))
                 });
-                (image, warning) = crop.await.map_err(InspectError::Failed)?;
+                (image, warning) =
+                    crop.await.map_err(|error: TaskError| InspectError::Failed(error.to_string()))?;
             }
             let model = (recipe.model.as_str(), recipe.version);
             let (version, mut prediction) = gateway
@@ -45,9 +43,8 @@ impl Inspector for GatewayInspector {
             {
                 return Err(InspectError::Unavailable(format!("this member gives no verdict, since {why}")));
             }
-            let version = version.to_string();
             if let Some(why) =
-                problems::version_problem(&config, &recipe, cluster_state.roster().models(), &version)
+                problems::version_problem(&config, &recipe, cluster_state.roster().models(), version)
             {
                 return Err(InspectError::Failed(why));
             }

@@ -6,7 +6,8 @@ use lineside_diagnosis::subject;
 use lineside_member_config::recipes::serving;
 use lineside_station::{Recipe, StationConfig};
 use lineside_wire::{
-    Diagnostic, ModelInfo, Severity, Task, TaskInfo, image_check::ImageLimits, task_kind, teaching::Framing,
+    Diagnostic, ModelInfo, ModelVersion, Severity, Task, TaskInfo, image_check::ImageLimits, task_kind,
+    teaching::Framing,
 };
 
 /// The longest message, in characters. A message can quote a camera, and is gossiped with the member's state.
@@ -128,11 +129,10 @@ pub(super) fn version_problem(
     station: &StationConfig,
     recipe: &Recipe,
     models: &[ModelInfo],
-    version: &str,
+    version: ModelVersion,
 ) -> Option<String> {
     let name = recipe.model.as_str();
-    let mut ran =
-        models.iter().filter(|model| model.name.as_str() == name && model.version.to_string() == version);
+    let mut ran = models.iter().filter(|model| model.name.as_str() == name && model.version == version);
     ran.find_map(|model| {
         let is_inverted = verdicts(model).is_some_and(|labels| labels.get(1) == Some(&station.pass));
         let inverted =
@@ -202,10 +202,10 @@ mod tests {
         let mut model = model_with_verdicts(&["OK", "NOK"]);
         model.engine.as_mut().unwrap().tasks[0].output.as_mut().unwrap().framing =
             Some(Framing { has_region: false, station_region: taught });
-        let (version, models) = (model.version.to_string(), [model]);
+        let (version, models) = (model.version, [model]);
         for region in [taught, Some([0, 0, 90, 90]), None] {
             let station = StationConfig { model: "part".to_owned(), region, ..StationConfig::default() };
-            let problem = version_problem(&station, &station.recipe(None).unwrap(), &models, &version);
+            let problem = version_problem(&station, &station.recipe(None).unwrap(), &models, version);
             assert_eq!(problem.is_none(), region == taught);
             assert_eq!(of_models(&station, &models, |_| false), Vec::from_iter(problem));
         }
@@ -215,11 +215,11 @@ mod tests {
     fn only_the_version_that_ran_can_invert_a_verdict() {
         let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
         let swapped = [model_with_verdicts(&["NOK", "OK"])];
-        let version = swapped[0].version.to_string();
-        assert!(version_problem(&station, &Recipe::of("part"), &swapped, &version).is_some());
-        assert_eq!(version_problem(&station, &Recipe::of("part"), &swapped, "99"), None);
+        let version = swapped[0].version;
+        assert!(version_problem(&station, &Recipe::of("part"), &swapped, version).is_some());
+        assert_eq!(version_problem(&station, &Recipe::of("part"), &swapped, ModelVersion(99)), None);
         assert_eq!(
-            version_problem(&station, &Recipe::of("part"), &[model_with_verdicts(&["OK", "NOK"])], &version),
+            version_problem(&station, &Recipe::of("part"), &[model_with_verdicts(&["OK", "NOK"])], version),
             None
         );
     }
