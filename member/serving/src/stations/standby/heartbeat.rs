@@ -70,6 +70,17 @@ pub(super) struct Switch {
     pub(super) cause: String,
 }
 
+/// The causes of a planned switch. Members exchange and store a cause as text, so these are part of the protocol.
+pub(super) const HANDED_OVER: &str = "handed over";
+pub(super) const CONFIRMED: &str = "an administrator confirmed it";
+
+impl Switch {
+    /// Whether an operator or an orderly stop has caused it.
+    pub(super) fn is_planned(&self) -> bool {
+        self.cause.ends_with(HANDED_OVER) || self.cause == CONFIRMED
+    }
+}
+
 /// An operator's command to one member.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
-    heartbeat::{Condition, Heartbeat, Order, Switch},
+    heartbeat::{CONFIRMED, Condition, HANDED_OVER, Heartbeat, Order, Switch},
     impairment::Impairment,
     isolation::Isolation,
     revision::Revision,
@@ -54,10 +54,6 @@ const SWITCHES_MAX: usize = 20;
 /// cable pulled on each side.
 const FLAPPING_SWITCHES: usize = 3;
 const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
-
-/// The suffixes that identify the causes of planned switches. Members of every release use this wording.
-const HANDED_OVER: &str = "handed over";
-const CONFIRMED: &str = "an administrator confirmed it";
 
 /// How the active member is chosen, which depends on the station's trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -284,7 +280,7 @@ impl Takeover {
     pub(super) fn is_flapping(&self) -> bool {
         let counts = |switch: &&Switch| {
             let age = Duration::from_millis(self.own.condition.time_ms.abs_diff(switch.time_ms));
-            age < FLAPPING_WINDOW && !switch.cause.ends_with(HANDED_OVER) && switch.cause != CONFIRMED
+            age < FLAPPING_WINDOW && !switch.is_planned()
         };
         self.own.switches.iter().filter(counts).count() >= FLAPPING_SWITCHES
     }
