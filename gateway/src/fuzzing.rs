@@ -22,7 +22,7 @@ use lineside_gateway_core::{
 };
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_gateway_rpc::{
-    jsonrpc::{Call, Document, Outcome},
+    jsonrpc::{Call, Document, Outcome, params},
     methods::{generation, json, table},
 };
 use lineside_wire::{BATCH_ENTRIES_MAX, gateway_method, method};
@@ -101,8 +101,8 @@ fn dispatch(call: &Call<'_>) -> Outcome {
         gateway_method::PREDICT => drop(PredictRequest::parse(&text())?),
         gateway_method::EMBED => drop(EmbeddingsRequest::parse(&text())?),
         gateway_method::RERANK => drop(RerankRequest::parse(&text(), RerankApi::CohereV2)?),
-        method::JOBS_WATCH => drop(JobMethod::Watch.read(json::params(call.params)?)?),
-        method::JOBS_LIST => drop(JobMethod::List.read(json::params(call.params)?)?),
+        method::JOBS_WATCH => drop(JobMethod::Watch.read(params(call.params)?)?),
+        method::JOBS_LIST => drop(JobMethod::List.read(params(call.params)?)?),
         other => table::check_params(other, call.params)?,
     }
     json::result(&call.params)

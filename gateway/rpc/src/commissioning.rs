@@ -8,13 +8,13 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use lineside_gateway_core::admission::auth::{Caller, Permission};
+use lineside_gateway_core::admission::auth::Caller;
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{methods::Request, records::Record, services::Shard};
+use crate::{records::Record, services::Shard};
 pub use routes::answer;
 
 type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;
@@ -236,22 +236,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Serves a commissioning method.
-pub(crate) async fn call(Request { shard, caller, .. }: Request<'_>, call: Call) -> Result<Value, Fault> {
-    if matches!(&call, Call::Publish(_)) || matches!(&call, Call::Apply(change) if !change.taught.is_empty())
-    {
-        shard.shared.auth.may(caller, Permission::Push, None)?;
-    }
-    backend(shard)?.call(call, engineer(shard, caller)).await
-}
-
-fn backend(shard: &Shard) -> Result<Arc<dyn Commissioning>, Fault> {
+pub(crate) fn backend(shard: &Shard) -> Result<Arc<dyn Commissioning>, Fault> {
     shard
         .services
         .commissioning()
         .ok_or_else(|| Fault::new(FaultCode::Unreachable, "this gateway runs no stations"))
 }
 
-fn engineer(shard: &Shard, caller: &Caller) -> Engineer {
+pub(crate) fn engineer(shard: &Shard, caller: &Caller) -> Engineer {
     Engineer { name: caller.to_string(), has_passphrase: shard.shared.auth.has_passphrase(caller) }
 }

@@ -12,7 +12,10 @@ use lineside_wire::{Fault, FaultCode};
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json, value::RawValue};
 
-use crate::methods::{NoParams, Request, Wire, method::Method, table::rows};
+use crate::{
+    handler::{Method, NoParams, Request, Wire},
+    methods::table::rows,
+};
 pub use stations::station_schemas;
 
 /// The version of OpenRPC that the document is written in.

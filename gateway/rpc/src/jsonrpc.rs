@@ -279,5 +279,26 @@ fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
 mod body;
 #[cfg(test)]
 mod spec;
+
+/// Parses params that are given by name.
+///
+/// # Errors
+/// The params are invalid.
+pub fn params<'a, T: Deserialize<'a>>(params: Option<&'a RawValue>) -> Result<T, Fault> {
+    let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
+    serde_json::from_str(by_name(params)?).map_err(invalid)
+}
+
+/// Returns the JSON text of by-name params, and rejects positional ones.
+pub(crate) fn by_name(params: Option<&RawValue>) -> Result<&str, Fault> {
+    let params = params.map_or("{}", RawValue::get);
+    if params.starts_with('{') {
+        Ok(params)
+    } else {
+        let text = "params: give them by name, as an object";
+        Err(Fault::new(FaultCode::InvalidParams, text))
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ pub mod commissioning;
 pub mod dependents;
 pub mod discover;
 pub mod feed;
+mod handler;
 mod inspect;
 pub mod jsonrpc;
 pub mod manage;

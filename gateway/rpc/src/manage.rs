@@ -10,7 +10,7 @@ use lineside_wire::{Fault, FaultCode, MemberState, MembersResult, Standing};
 use serde_json::{Value, json};
 
 use crate::{
-    methods::{NoParams, Request},
+    handler::{NoParams, Request},
     services::Shard,
 };
 

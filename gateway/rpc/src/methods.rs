@@ -6,9 +6,7 @@
 mod cluster;
 pub mod generation;
 pub mod json;
-pub(crate) mod method;
 pub(crate) mod models;
-pub(crate) mod params;
 pub(crate) mod requests;
 mod services;
 pub mod table;
@@ -16,5 +14,3 @@ mod tasks;
 mod upstreams;
 
 pub use json::answer;
-pub(crate) use method::{Request, Wire};
-pub(crate) use params::NoParams;

@@ -29,11 +29,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     feed,
-    methods::{
-        method::{Bound, Function, Method, Request, Serve, Wire},
-        params::EncodedParams,
-        table,
-    },
+    handler::{Bound, EncodedParams, Function, Method, Request, Serve, Wire},
+    methods::table,
     services::{Services, Shard},
 };
 

@@ -130,9 +130,11 @@ pub struct TriggerParams {
     pub station: String,
     /// Returned in the result; 1 to 128 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>", extend("$ref" = "#/components/schemas/PartNumber"))]
     pub part: Option<Part>,
     /// Chooses the model of a station that has recipes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>", extend("$ref" = "#/components/schemas/Recipe"))]
     pub recipe: Option<u16>,
     /// Who triggers. The gateway sets it, never the caller.
     #[serde(skip)]
@@ -184,8 +186,7 @@ pub struct ImageHead {
 }
 
 /// The caller's identifier for a part.
-#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
-#[schemars(inline)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(untagged, expecting = "part must be a string, or a whole number that is not negative")]
 pub enum Part {
     Number(u64),

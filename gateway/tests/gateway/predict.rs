@@ -122,10 +122,7 @@ async fn what_is_no_image_is_refused_with_what_to_send() {
     assert!(post_form(&mut caller, path, &typo).await.error(400).contains("treshold"));
     let whole = form(&[("image", Some("a"), JPEG)]);
     assert!(
-        post_form(&mut caller, path, &whole[..whole.len() - 6])
-            .await
-            .error(400)
-            .contains("ends within a part")
+        post_form(&mut caller, path, &whole[..whole.len() - 6]).await.error(400).contains("it is incomplete")
     );
     let broken = [("Content-Type", "multipart/form-data")];
     assert!(caller.post_with(path, &broken, &whole).await.error(400).contains("boundary"));

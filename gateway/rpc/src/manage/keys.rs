@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::{management, present};
 use crate::{
-    methods::{NoParams, Request},
+    handler::{NoParams, Request},
     services::Shard,
 };
 

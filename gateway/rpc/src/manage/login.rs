@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::present;
-use crate::methods::{NoParams, Request};
+use crate::handler::{NoParams, Request};
 
 /// The maximum size of a login body. The route is unauthenticated, even where keys are required.
 const BODY_BYTES_MAX: u64 = 256;

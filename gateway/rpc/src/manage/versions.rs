@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{management, present};
-use crate::{dependents::Dependents, methods::Request};
+use crate::{dependents::Dependents, handler::Request};
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct HistoryParams {

@@ -5,7 +5,7 @@ use lineside_wire::{ClusterStatus, Empty, Fault, Health, MembersResult, NodeId, 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{NoParams, Request};
+use crate::handler::{NoParams, Request};
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct OfMember {

@@ -17,8 +17,9 @@ use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem,
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::json::{Extra, ITEM, RpcContext, by_name, encoding_fault};
+use super::json::{Extra, ITEM, RpcContext, encoding_fault};
 use crate::{
+    jsonrpc::by_name,
     jsonrpc::{self, Call, Id, Outcome},
     socket::{Out, Outbox},
 };

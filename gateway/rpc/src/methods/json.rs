@@ -32,13 +32,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::{
-    method::{Method, Request, Serve, Wire},
-    params::EncodedParams,
-    table,
-};
+use super::table;
 use crate::{
-    jsonrpc::{self, Body, Call, Document, Id, Outcome},
+    handler::{EncodedParams, Method, Request, Serve, Wire},
+    jsonrpc::{self, Body, Call, Document, Id, Outcome, by_name},
     services::Shard,
     socket::{Out, Outbox},
 };
@@ -454,15 +451,6 @@ async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, reservation: R
     result(&StreamEnd { items: 1 })
 }
 
-/// Parses params that are given by name.
-///
-/// # Errors
-/// The params are invalid.
-pub fn params<'a, T: Deserialize<'a>>(params: Option<&'a RawValue>) -> Result<T, Fault> {
-    let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
-    serde_json::from_str(by_name(params)?).map_err(invalid)
-}
-
 /// Serialises the result of a method that this crate defines.
 pub fn result<T: Serialize>(value: &T) -> Outcome {
     serde_json::value::to_raw_value(value).map_err(|error| encoding_fault(&error))
@@ -500,17 +488,6 @@ impl Extra {
 
     pub(super) fn traceparent(&self) -> Option<String> {
         headers::valid_traceparent(self.traceparent.as_deref()?)
-    }
-}
-
-/// Returns the JSON text of by-name params, and rejects positional ones.
-pub(super) fn by_name(params: Option<&RawValue>) -> Result<&str, Fault> {
-    let params = params.map_or("{}", RawValue::get);
-    if params.starts_with('{') {
-        Ok(params)
-    } else {
-        let text = "params: give them by name, as an object";
-        Err(Fault::new(FaultCode::InvalidParams, text))
     }
 }
 

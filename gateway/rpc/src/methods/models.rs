@@ -12,8 +12,11 @@ use lineside_wire::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{NoParams, Request};
-use crate::{dependents::Dependents, feed};
+use crate::{
+    dependents::Dependents,
+    feed,
+    handler::{NoParams, Request},
+};
 
 /// The result of `models.load` and `models.unload`.
 #[derive(Debug, Serialize, JsonSchema)]

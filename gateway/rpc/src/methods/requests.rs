@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
-use super::Request;
+use crate::handler::Request;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ListParams {

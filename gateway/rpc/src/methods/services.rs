@@ -1,11 +1,13 @@
-//! The methods that pass a call on to the service of jobs, records or stations.
+//! The methods that pass a call on to the service of jobs, records, stations or commissioning.
 
+use lineside_gateway_core::admission::auth::Permission;
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::Fault;
 use serde_json::{Map, Value};
 
-use super::{NoParams, Request};
 use crate::{
+    commissioning::{Call, backend, engineer},
+    handler::{NoParams, Request},
     records,
     stations::{self, StationList, SwitchParams, TriggerParams, request_part},
 };
@@ -35,4 +37,15 @@ pub(super) async fn trigger(request: Request<'_>, mut params: TriggerParams) -> 
 
 pub(super) async fn switch(request: Request<'_>, params: SwitchParams) -> Result<Value, Fault> {
     stations::switch(request.shard, request.caller, params).await
+}
+
+pub(super) async fn commission(
+    Request { shard, caller, .. }: Request<'_>,
+    call: Call,
+) -> Result<Value, Fault> {
+    if matches!(&call, Call::Publish(_)) || matches!(&call, Call::Apply(change) if !change.taught.is_empty())
+    {
+        shard.shared.auth.may(caller, Permission::Push, None)?;
+    }
+    backend(shard)?.call(call, engineer(shard, caller)).await
 }

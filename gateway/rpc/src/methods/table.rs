@@ -12,16 +12,11 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use self::listed::{EMBED, GENERATE, INFER, JOB, LIST_JOBS, PREDICT, RERANK, SUBMIT, SUBSCRIBE, WATCH_JOB};
-use super::{
-    cluster,
-    method::{Bound, Function, Handler, Method, Serve, Wire},
-    models,
-    params::{EncodedParams, Param, Params},
-    requests, services, upstreams,
-};
+use super::{cluster, models, requests, services, upstreams};
 use crate::{
-    commissioning::{self, Call},
+    commissioning::Call,
     discover,
+    handler::{Bound, EncodedParams, Function, Handler, Method, Param, Params, Serve, Wire},
     manage::{self, keys, login, samples, versions},
     records::Call as Record,
 };
@@ -40,7 +35,9 @@ static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
     use Bound::{ChangeTimeout, Own, Timeout, Unbounded};
     use Permission::*;
 
-    let row = |name, permission, wires, serve, result, summary| Method { name, permission, wires, serve, result, summary };
+    let row = |name, permission, wires, serve, result, summary| {
+        Method { name, permission, wires, serve, result, summary }
+    };
     vec![
         row(method::INFER, Some(Infer), ALL, Serve::Infer(INFER), "InferResult",
             "Runs a model on the least busy node."),
@@ -137,7 +134,8 @@ static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
             "Lists the versions of a model and the changes to them, newest first."),
         row(method::MODELS_ROLLBACK, Some(Push), JSON, call(ChangeTimeout, versions::rollback), "Rollback",
             "Puts another version of a model into service."),
-        row(roles::MODELS_CHECK_ROLLBACK, Some(Push), JSON, call(ChangeTimeout, versions::check_rollback), "RollbackCheck",
+        row(roles::MODELS_CHECK_ROLLBACK, Some(Push), JSON, call(ChangeTimeout, versions::check_rollback),
+            "RollbackCheck",
             "Loads that version on trial, and names the pipelines and stations that a rollback would break."),
         row("samples.install", Some(Push), JSON, call(ChangeTimeout, samples::install), "InstalledSamples",
             "Pushes the sample models that the cluster lacks."),
@@ -159,7 +157,8 @@ static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
         row("stations.check", Some(Stations), JSON, commission(Call::Check), "StationRevision",
             "Validates a station's settings, and returns their TOML; only on a CA host."),
         row("stations.review", Some(Stations), JSON, commission(Call::Review), "StationReview",
-            "Compares a station's settings with what its line runs; call it again while it is running. Only on a CA host."),
+            "Compares a station's settings with what its line runs; call it again while it is running. \
+             Only on a CA host."),
         row("stations.history", Some(Stations), JSON, commission(Call::History), "StationHistory",
             "Lists a station's revisions, each with the settings that restore it; only on a CA host."),
         row("stations.apply", Some(Stations), JSON, commission(Call::Apply), "StationRevision",
@@ -207,7 +206,7 @@ fn record<P: Params>(call: fn(P) -> Record) -> Serve {
 }
 
 fn commission<P: Params>(call: fn(P) -> Call) -> Serve {
-    Serve::Function(Function::new(Bound::ChangeTimeout, call, commissioning::call))
+    Serve::Function(Function::new(Bound::ChangeTimeout, call, services::commission))
 }
 
 /// Every method.

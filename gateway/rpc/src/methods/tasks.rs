@@ -11,8 +11,8 @@ use lineside_gateway_core::{
 };
 use serde_json::value::RawValue;
 
-use super::json::{Extra, RpcContext, by_name, encoding_fault};
-use crate::jsonrpc::{Call, Outcome};
+use super::json::{Extra, RpcContext, encoding_fault};
+use crate::jsonrpc::{Call, Outcome, by_name};
 
 impl RpcContext<'_> {
     pub(super) async fn task(

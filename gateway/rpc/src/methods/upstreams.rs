@@ -6,7 +6,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{Fault, FaultCode};
 
-use super::{NoParams, Request};
+use crate::handler::{NoParams, Request};
 
 pub(super) async fn list(
     Request { shard, caller, .. }: Request<'_>,

@@ -35,9 +35,10 @@ use super::{
     watch::{Subject, Watch},
 };
 use crate::{
+    handler::Wire,
     jsonrpc::{self, Body, Call, Document, Id, Outcome},
     methods::{
-        self, Wire,
+        self,
         json::RpcContext,
         table::{self, JOBS_SUBSCRIBE},
     },
@@ -224,7 +225,7 @@ impl Session {
     }
 
     fn cancel(&self, params: Option<&RawValue>) -> Outcome {
-        let Cancel { id } = methods::json::params(params)?;
+        let Cancel { id } = jsonrpc::params(params)?;
         let id = key(id);
         self.running.lock().cancel(&id);
         methods::json::result(&Empty {})
@@ -238,7 +239,7 @@ impl Session {
         row.authorize(&shard.shared, caller)?;
         let subject = match row.name {
             JOBS_SUBSCRIBE => {
-                let SubscribeParams { cursor } = methods::json::params(call.params)?;
+                let SubscribeParams { cursor } = jsonrpc::params(call.params)?;
                 let service = shard.job_service(caller).under(context.base()?);
                 Subject::Jobs(Box::new(Feed::new(service, &cursor)?))
             }
@@ -258,7 +259,7 @@ impl Session {
     }
 
     fn unsubscribe(&self, params: Option<&RawValue>) -> Outcome {
-        let Subscription { subscription } = methods::json::params(params)?;
+        let Subscription { subscription } = jsonrpc::params(params)?;
         let number = subscription.parse().ok();
         let open = number.is_some_and(|number| self.watches().close(number));
         if open {

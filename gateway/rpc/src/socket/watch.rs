@@ -15,11 +15,9 @@ use tokio_util::sync::CancellationToken;
 use super::{Out, session::Session};
 use crate::{
     feed::{SentSections, Snapshot},
+    handler::Wire,
     jsonrpc::{self, ErrorObject},
-    methods::{
-        Wire,
-        table::{self, JOBS_SUBSCRIBE},
-    },
+    methods::table::{self, JOBS_SUBSCRIBE},
 };
 
 /// The minimum interval between member lists. A restarting cluster changes faster than a user can read.

@@ -1,6 +1,6 @@
 //! The params of the methods that run models or jobs, whose decoders are those of HTTP.
 
-use crate::methods::params::{Param, needed, optional};
+use crate::handler::{Param, needed, optional};
 
 const MODEL: Param = needed("model", "ModelName", "The model's name.");
 

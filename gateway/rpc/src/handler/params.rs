@@ -5,7 +5,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json, value::RawValue};
 
-use super::json;
+use crate::jsonrpc;
 
 /// The params of a call, in its transport's encoding.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) trait Params: Sized + 'static {
 impl<T: DeserializeOwned + JsonSchema + 'static> Params for T {
     fn read(params: EncodedParams<'_>) -> Result<Self, Fault> {
         match params {
-            EncodedParams::Json(params) => json::params(params),
+            EncodedParams::Json(params) => jsonrpc::params(params),
             EncodedParams::MessagePack(params) => decode_part(params),
         }
     }
@@ -57,11 +57,11 @@ pub(crate) struct Param {
     schema: &'static str,
 }
 
-pub(super) const fn needed(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
+pub(crate) const fn needed(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
     Param { name, required: true, summary, schema }
 }
 
-pub(super) const fn optional(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
+pub(crate) const fn optional(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
     Param { required: false, ..needed(name, schema, summary) }
 }
 

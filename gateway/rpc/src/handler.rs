@@ -1,5 +1,7 @@
 //! What a row of the method table is, and how a call reaches its function.
 
+mod params;
+
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -18,8 +20,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::params::{EncodedParams, Param, Params};
 use crate::services::Shard;
+pub(crate) use params::{EncodedParams, NoParams, Param, Params, needed, optional};
 
 /// The transport of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +130,7 @@ pub(crate) struct Function {
 
 impl Function {
     /// Serves a method by `handler`, which gets what `convert` makes of the params.
-    pub(super) fn new<P: Params, Q: 'static, R: Serialize + Send + 'static>(
+    pub(crate) fn new<P: Params, Q: 'static, R: Serialize + Send + 'static>(
         bound: Bound,
         convert: impl Fn(P) -> Q + Send + Sync + 'static,
         handler: impl for<'a> Handler<'a, Q, R> + Send + Sync + 'static,
@@ -141,7 +143,7 @@ impl Function {
     }
 
     /// Lists the params of a function that takes them as a map.
-    pub(super) fn listing(self, params: &'static [Param]) -> Self {
+    pub(crate) fn listing(self, params: &'static [Param]) -> Self {
         Self { listed: Some(params), ..self }
     }
 
