@@ -1,35 +1,48 @@
 //! Who gets how much: least connection between uneven nodes, and limits between clients.
 
-use std::{net::SocketAddr, ops::Range, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use lineside_tests::{Addends, Load, Outsider, Plan, TestCluster, add_by_http, eventually};
-use lineside_wire::Role;
+use lineside_tests::{Addends, Http, Load, Outsider, Plan, TestCluster, add_by_http, eventually};
+use lineside_wire::{LoadReport, Role};
 use tokio::task::JoinSet;
 
 const SLOWLY: Duration = Duration::from_millis(20);
 
+/// The calls never end, so the result does not depend on how the kernel divides the cores between the sessions.
 #[tokio::test]
 #[ignore = "needs the machine alone"]
-async fn a_node_with_twice_the_sessions_gets_about_twice_the_calls() {
+async fn a_node_with_twice_the_sessions_gets_twice_the_calls() {
     let mut cluster = TestCluster::alone(&["slow-add"]).await;
-    let weld = Plan::node("weld").set("node.sessions", 2);
-    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
+    let gateway = Plan::gateway("gateway").set("gateway.deadline", "1h").set("gateway.deadline_max", "1h");
+    let press = Plan::node("press").set("node.sessions", 2);
+    let weld = Plan::node("weld").set("node.sessions", 4);
+    cluster.start_all([gateway, press, weld]).await;
 
-    // Two thirds, give or take what two cores do to three sessions.
-    weld_gets(&cluster, 6, 0.58..0.85).await;
-}
-
-/// Repeats the load until weld's share fits: while other tests take the cores, sessions are not what limits a node.
-async fn weld_gets(cluster: &TestCluster, callers: usize, expected: Range<f64>) {
-    eventually("weld gets its share", async || {
-        let load = Load::of_slow_adds(cluster.member("gateway").http_address(), callers, SLOWLY);
-        load.answers(150).await;
-        let tally = load.end().await;
-        tally.assert_nothing_lost();
-        let share = tally.share(cluster.member("weld").node());
-        if expected.contains(&share) { Ok(()) } else { Err(format!("weld had {share:.2} of {tally:?}")) }
+    let address = cluster.member("gateway").http_address();
+    let endless = Addends::new(1.0, 2.0).endlessly();
+    // Repeated, because calls that arrive late find a node silent, and rightly avoid it.
+    eventually("every session runs a call", async || {
+        loads_adding_up_to(&cluster, 0).await;
+        let mut held = JoinSet::new();
+        for _ in 0..6 {
+            held.spawn(async move { add_by_http(&mut Http::new(address), endless, &[]).await.is_ok() });
+        }
+        let loads = loads_adding_up_to(&cluster, 6).await;
+        held.shutdown().await;
+        if loads.iter().all(|load| load.running == load.slots) { Ok(()) } else { Err(format!("{loads:?}")) }
     })
     .await;
+}
+
+/// Waits until the nodes report so many calls, running or queued, and returns their reports.
+async fn loads_adding_up_to(cluster: &TestCluster, calls: u32) -> Vec<LoadReport> {
+    eventually("the nodes report the calls", async || {
+        let rows = cluster.seen_by("gateway").await?.members;
+        let loads: Vec<_> = rows.into_iter().filter_map(|row| Some(row.member?.load)).collect();
+        let reported: u32 = loads.iter().map(|load| load.running + load.queued).sum();
+        if reported == calls { Ok(loads) } else { Err(format!("not {calls} calls: {loads:?}")) }
+    })
+    .await
 }
 
 #[tokio::test]
@@ -38,7 +51,16 @@ async fn nodes_that_are_alike_get_alike() {
     let mut cluster = TestCluster::alone(&["slow-add"]).await;
     cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
 
-    weld_gets(&cluster, 4, 0.4..0.6).await;
+    // Repeated, because a node whose core another program takes is rightly given less.
+    eventually("weld gets half", async || {
+        let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 4, SLOWLY);
+        load.answers(150).await;
+        let tally = load.end().await;
+        tally.assert_nothing_lost();
+        let share = tally.share(cluster.member("weld").node());
+        if (0.4..0.6).contains(&share) { Ok(()) } else { Err(format!("weld had {share:.2} of {tally:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test]
