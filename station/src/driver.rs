@@ -7,6 +7,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use bytes::Bytes;
 use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
 use lineside_wire::{
     ModelVersion, PART_BYTES_MAX, RequestClient,
@@ -17,8 +18,8 @@ use lineside_wire::{
 };
 
 use crate::{
-    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
-    Recipe, StationConfig, TriggerConfig,
+    BoxFuture, Failure, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer, Recipe,
+    StationConfig, TriggerConfig,
     cadence::Cadence,
     delivery::{CALLER_GAVE_UP, PLC_GAVE_UP, TriggerHabit, withdrawn},
     machine::{
@@ -67,7 +68,7 @@ struct Current {
     recipe: Option<u16>,
     client: Option<RequestClient>,
     caller: Option<Caller>,
-    image: Option<Image>,
+    image: Option<Bytes>,
     model_version: Option<ModelVersion>,
     prediction: Option<PredictionJson>,
     /// What the camera or the model said about its failure.
@@ -233,8 +234,8 @@ impl Driver {
         number: u64,
         frame: Result<Frame, CameraError>,
     ) -> Result<Input, (ErrorCode, String)> {
-        let Frame { bytes, media_type, arrived } = frame.map_err(|error| camera_failure(&error))?;
-        self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+        let Frame { bytes, arrived } = frame.map_err(|error| camera_failure(&error))?;
+        self.current.image = Some(bytes);
         Ok(Input::Image { number, arrived })
     }
 
@@ -244,8 +245,8 @@ impl Driver {
         let waiting = if self.config.camera_triggers() { State::Idle } else { State::Acquiring };
         if self.machine.state() == waiting {
             match frame {
-                Ok(Frame { bytes, media_type, .. }) => {
-                    self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+                Ok(Frame { bytes, .. }) => {
+                    self.current.image = Some(bytes);
                     self.current.failure = self.early_image(arrived);
                 }
                 Err(error) => self.current.failure = Some(camera_failure(&error)),
@@ -278,7 +279,7 @@ impl Driver {
         }
         let ModelResponse { model_version, prediction } =
             prediction.map_err(|error| (error.code(), error.to_string()))?;
-        self.current.model_version = model_version;
+        self.current.model_version = Some(model_version);
         let Summary { word, score, decisive_score, is_truncated, is_unsure, .. } = &prediction.summary;
         let verdict =
             VerdictWords { pass: &self.config.pass, fail: &self.config.fail }.meaning(word.as_deref());
@@ -462,7 +463,7 @@ impl Driver {
             self.current.failure = Some((code, why));
             return Err(code);
         }
-        let (part, recipe) = self.describe(part);
+        let (_, recipe) = self.describe(part);
         let Some(recipe) = self.config.recipe(recipe) else {
             let message = |recipe| format!("recipe {recipe} is not among the station's `recipes`");
             self.current.failure = recipe.map(|recipe| (ErrorCode::UnknownRecipe, message(recipe)));
@@ -471,11 +472,9 @@ impl Driver {
         let image = self.current.image.clone().expect("the machine infers only after an image");
         let prediction = self.inspector.inspect(InspectRequest {
             station: self.config.name.clone(),
-            part,
             config: Arc::clone(&self.config),
             recipe,
-            image: image.bytes,
-            media_type: image.media_type,
+            image,
             deadline,
         });
         self.current.step = Some(Box::pin(async move { Step::Prediction(number, prediction.await) }));

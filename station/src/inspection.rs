@@ -34,16 +34,12 @@ pub trait Observer: Send + Sync + 'static {
 pub struct InspectRequest {
     /// The station's name.
     pub station: String,
-    /// The part number, if the trigger had one.
-    pub part: Option<String>,
     /// The station's settings when the part was triggered.
     pub config: Arc<StationConfig>,
     /// The part's recipe in them.
     pub recipe: Recipe,
     /// The image file.
     pub image: Bytes,
-    /// Such as `image/jpeg`.
-    pub media_type: String,
     /// When the prediction is of no more use.
     pub deadline: Instant,
 }
@@ -52,7 +48,7 @@ pub struct InspectRequest {
 #[derive(Clone, Debug)]
 pub struct ModelResponse {
     /// The version that ran.
-    pub model_version: Option<ModelVersion>,
+    pub model_version: ModelVersion,
     /// The JSON object that `/predict` returns, with its summary.
     pub prediction: PredictionJson,
 }
@@ -129,9 +125,9 @@ pub struct Inspection {
     /// The client whose call triggered it. Only the record names it: other clients can read a station's last result.
     #[serde(skip)]
     pub client: Option<RequestClient>,
-    /// The image that the model got.
+    /// The image file, as the camera sent it.
     #[serde(skip)]
-    pub image: Option<Image>,
+    pub image: Option<Bytes>,
 }
 
 impl Inspection {
@@ -150,15 +146,6 @@ impl Inspection {
             ..*self
         }
     }
-}
-
-/// An image file, as the camera sent it.
-#[derive(Clone, Debug)]
-pub struct Image {
-    /// The file.
-    pub bytes: Bytes,
-    /// Such as `image/jpeg`.
-    pub media_type: String,
 }
 
 /// Why an inspection has no verdict.

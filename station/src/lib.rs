@@ -45,7 +45,7 @@ pub use config::{
 };
 pub use driver::TriggerError;
 pub use inspection::{
-    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
+    BoxFuture, Failure, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
 };
 pub use pair::{PairInput, PairStatus};
 #[doc(hidden)]

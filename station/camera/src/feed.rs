@@ -281,7 +281,7 @@ mod tests {
 
         fn publish(&mut self, bytes: &'static str, ms: u64) {
             let arrived = self.1 + Duration::from_millis(ms);
-            self.0.publish(Frame { bytes: bytes.into(), media_type: "image/png", arrived });
+            self.0.publish(Frame { bytes: bytes.into(), arrived });
         }
 
         fn request(&mut self, ms: u64) -> Reply {
@@ -336,7 +336,7 @@ mod tests {
             for (bytes, ms) in [("b", 100), (second, 600)] {
                 assert_eq!(result(&mut reply), "waiting");
                 let arrived = feed.1 + Duration::from_millis(ms);
-                feed.0.publish_snapshot(Frame { bytes: bytes.into(), media_type: "image/png", arrived });
+                feed.0.publish_snapshot(Frame { bytes: bytes.into(), arrived });
             }
             assert_eq!(result(&mut reply), expected);
         }
@@ -347,7 +347,7 @@ mod tests {
         let mut feed = TestFeed::new(false);
         let snapshot = |feed: &mut TestFeed, bytes: &'static str, ms| {
             let arrived = feed.1 + Duration::from_millis(ms);
-            feed.0.publish_snapshot(Frame { bytes: bytes.into(), media_type: "image/png", arrived });
+            feed.0.publish_snapshot(Frame { bytes: bytes.into(), arrived });
         };
         snapshot(&mut feed, "a", 600);
         let mut reply = feed.request(700);
@@ -364,7 +364,7 @@ mod tests {
         let mut feed = TestFeed::new(false);
         let expose = |feed: &mut TestFeed, ms, bytes: Option<&'static str>| {
             let arrived = feed.1 + Duration::from_millis(ms);
-            let frame = bytes.map(|bytes| Frame { bytes: bytes.into(), media_type: "image/bmp", arrived });
+            let frame = bytes.map(|bytes| Frame { bytes: bytes.into(), arrived });
             feed.0.publish_triggered(arrived, frame.ok_or(CameraError::Incomplete(String::new())));
         };
         let mut replies = [10, 20, 30].map(|ms| feed.request(ms));
@@ -395,9 +395,7 @@ mod tests {
         feed.0.is_trigger = true;
         let mut take = |images: &[&'static str]| {
             for bytes in images {
-                feed.0.publish_part(
-                    Frame { bytes: (*bytes).into(), media_type: "image/bmp", arrived: feed.1 }.into(),
-                );
+                feed.0.publish_part(Frame { bytes: (*bytes).into(), arrived: feed.1 }.into());
             }
             feed.0.parts.drain(..).map(|image| (image.frame.is_ok(), image.lost)).collect::<Vec<_>>()
         };

@@ -75,11 +75,11 @@ impl Splitter {
                 continue;
             }
             let end = self.find_end()?;
-            if end.map_or(self.buffer.len().max(self.position), |(end, _)| end) > IMAGE_BYTES_MAX {
+            if end.unwrap_or(self.buffer.len().max(self.position)) > IMAGE_BYTES_MAX {
                 return Err(SplitError::TooLarge);
             }
-            let Some((end, media_type)) = end.filter(|(end, _)| *end <= self.buffer.len()) else { break };
-            frames.push(Frame { bytes: self.buffer.split_to(end).freeze(), media_type, arrived });
+            let Some(end) = end.filter(|end| *end <= self.buffer.len()) else { break };
+            frames.push(Frame { bytes: self.buffer.split_to(end).freeze(), arrived });
             (self.began, self.position, self.skipped) = (None, 0, 0);
         }
         Ok(frames)
@@ -102,19 +102,18 @@ impl Splitter {
         Ok(gap > 0)
     }
 
-    /// The length and the type of the image in the buffer, once they are known.
-    fn find_end(&mut self) -> Result<Option<(usize, &'static str)>, SplitError> {
+    /// The length of the image in the buffer, once it is known.
+    fn find_end(&mut self) -> Result<Option<usize>, SplitError> {
         let Self { buffer, position, .. } = self;
-        let (end, media_type) = if may_begin(buffer, JPEG_START) {
-            (jpeg_end(buffer, position)?, "image/jpeg")
+        if may_begin(buffer, JPEG_START) {
+            jpeg_end(buffer, position)
         } else if may_begin(buffer, PNG_START) {
-            (png_end(buffer, position), "image/png")
+            Ok(png_end(buffer, position))
         } else if may_begin(buffer, BMP_START) {
-            (bmp_end(buffer)?, "image/bmp")
+            bmp_end(buffer)
         } else {
-            return Err(SplitError::NotAnImage);
-        };
-        Ok(end.map(|end| (end, media_type)))
+            Err(SplitError::NotAnImage)
+        }
     }
 }
 
@@ -211,14 +210,13 @@ mod tests {
                     stream.extend(b"\r\n--BM\r\nContent-Type: image/jpeg\r\nContent-Length: 1\r\n\r\n");
                 }
                 let file = noise(format, random);
-                expected.push((file.clone(), format.to_mime_type(), time(stream.len() / size)));
+                expected.push((file.clone(), time(stream.len() / size)));
                 stream.extend(file);
             }
             let mut splitter = if is_multipart { Splitter::multipart() } else { Splitter::images() };
             let frames =
                 stream.chunks(size).zip(0..).flat_map(|(chunk, at)| splitter.push(chunk, time(at)).unwrap());
-            let found =
-                Vec::from_iter(frames.map(|frame| (frame.bytes.to_vec(), frame.media_type, frame.arrived)));
+            let found = Vec::from_iter(frames.map(|frame| (frame.bytes.to_vec(), frame.arrived)));
             assert!(found == expected, "seed {seed}");
         }
     }

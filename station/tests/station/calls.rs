@@ -18,7 +18,6 @@ async fn call_gets_its_result_and_a_second_call_is_rejected() {
     );
     let (result, image) = tokio::join!(handle.trigger(Some("A-1".to_owned()), None, None), async {
         let inference = test.inference().await;
-        assert_eq!(inference.request.part.as_deref(), Some("A-1"));
         assert_eq!(
             test.handle.trigger(Some("A-2".to_owned()), None, None).await.unwrap_err(),
             TriggerError::Busy
@@ -30,7 +29,7 @@ async fn call_gets_its_result_and_a_second_call_is_rejected() {
     let result = serde_json::to_value(&*result.unwrap()).unwrap();
     let fields = ["part", "result", "error", "score", "model_version"].map(|field| result[field].clone());
     assert_eq!(json!(fields), json!(["A-1", "OK", null, 0.875, "3"]));
-    assert_eq!(test.observed().await.image.unwrap().bytes, image);
+    assert_eq!(test.observed().await.image.unwrap(), image);
 
     let status = serde_json::to_value(handle.status()).unwrap();
     assert_eq!(status["counts"], json!({"triggers": 1, "ok": 1, "nok": 0, "errors": 0, "missed": 1}));

@@ -97,10 +97,8 @@ impl Inference {
     pub(crate) fn respond(self, json: &'static str) {
         let prediction =
             PredictionJson::parse(json.into()).map_err(|error| InspectError::Failed(error.to_string()));
-        let response = prediction.map(|prediction| ModelResponse {
-            model_version: Some(lineside_wire::ModelVersion(3)),
-            prediction,
-        });
+        let response = prediction
+            .map(|prediction| ModelResponse { model_version: lineside_wire::ModelVersion(3), prediction });
         drop(self.response.send(response));
     }
 }

@@ -17,7 +17,6 @@ use std::{
     fmt,
     net::IpAddr,
     sync::{Arc, OnceLock},
-    time::SystemTime,
 };
 
 use arc_swap::ArcSwap;
@@ -208,7 +207,7 @@ impl Auth {
         let address = sender.address();
         let (key, name) = match Credential::of(headers) {
             Credential::Key(text) => {
-                let key = self.keys.load().find(text, seconds(self.clock.now()));
+                let key = self.keys.load().find(text, unix_seconds(self.clock.now()));
                 let key = key.or_else(|| self.find_login(text, origin, headers));
                 (Some(key.ok_or_else(|| self.reject_key(address, INVALID_KEY))?), None)
             }
@@ -325,14 +324,14 @@ impl Auth {
     /// Whether the caller's key is still valid. A WebSocket or a stream can outlive its key.
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
         match &caller.who {
-            Who::Key(key) => self.keys.load().has(key, seconds(self.clock.now())) || self.is_login(key),
+            Who::Key(key) => self.keys.load().has(key, unix_seconds(self.clock.now())) || self.is_login(key),
             Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => true,
         }
     }
 
     /// The key with this id, if it is valid now.
     pub fn key_of(&self, id: [u8; 8]) -> Option<Arc<ApiKey>> {
-        let now = seconds(self.clock.now());
+        let now = unix_seconds(self.clock.now());
         self.keys.load().get(id, now).or_else(|| self.login.get(id, now))
     }
 
@@ -456,11 +455,6 @@ fn check_role(role: Role, permission: Permission) -> Result<(), Fault> {
 
 fn denied<T>(text: String) -> Result<T, Fault> {
     Err(Fault::new(FaultCode::PermissionDenied, text))
-}
-
-/// Whole seconds since 1970.
-fn seconds(at: SystemTime) -> u64 {
-    unix_seconds(at)
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ pub(super) fn of_inspection(inspection: &Inspection, images_kept: u32) -> NewRec
             image_wait_ms: inspection.image_wait.map(millis),
         },
         request_id: None,
-        image: inspection.image.as_ref().map(|image| image.bytes.clone()),
+        image: inspection.image.clone(),
         images_kept: images_kept as usize,
         is_near_threshold: inspection.prediction.as_ref().is_some_and(|it| is_near_threshold(&it.summary)),
     }

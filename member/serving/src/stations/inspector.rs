@@ -22,7 +22,7 @@ impl Inspector for GatewayInspector {
     fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<ModelResponse, InspectError>> {
         let Self { gateway, cluster_state, pairs } = self.clone();
         Box::pin(async move {
-            let InspectRequest { station, config, recipe, mut image, deadline, .. } = request;
+            let InspectRequest { station, config, recipe, mut image, deadline } = request;
             let mut warning = None;
             // Crop here and not on the node, so that the region also applies to pipelines and upstreams.
             if let Some(region) = recipe.region {
@@ -53,7 +53,7 @@ impl Inspector for GatewayInspector {
                 let bytes = prediction.json.len();
                 prediction = worker_pool::run(bytes, move || adjustment.apply(&prediction, &config)).await?;
             }
-            Ok(ModelResponse { model_version: Some(version), prediction })
+            Ok(ModelResponse { model_version: version, prediction })
         })
     }
 }

@@ -15,7 +15,7 @@ use bytes::{BufMut as _, BytesMut};
 use lineside_station_genicam::{
     ALIVE, FILE_BYTES_MAX, FrameHeader, Message, Role, SUBCOMMAND, Settings, TRIGGER,
 };
-use lineside_wire::{ImageFormat, wall_clock};
+use lineside_wire::wall_clock;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::UnixStream,
@@ -170,8 +170,7 @@ impl Link for Process<'_> {
                     tracing::debug!(handover_us = since(completed).as_micros(), "received a frame");
                     let age = since(arrived);
                     let Some(arrived) = Instant::now().checked_sub(age) else { return Ok(Event::Incomplete) };
-                    let media_type = ImageFormat::of(&file).unwrap_or(ImageFormat::Png).media_type();
-                    let frame = Frame { bytes: file.freeze(), media_type, arrived: arrived.into_std() };
+                    let frame = Frame { bytes: file.freeze(), arrived: arrived.into_std() };
                     return Ok(Event::Frame { frame, timestamp, lost });
                 }
                 (Message::Incomplete, _) => return Ok(Event::Incomplete),

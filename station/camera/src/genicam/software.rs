@@ -294,7 +294,7 @@ mod tests {
             self.frames.pop_front();
             let timestamp = exposed - self.start;
             let bytes = timestamp.as_millis().to_string().into();
-            let frame = Frame { bytes, media_type: "image/bmp", arrived: arrived.into_std() };
+            let frame = Frame { bytes, arrived: arrived.into_std() };
             Ok(Event::Frame { frame, timestamp, lost: 0 })
         }
     }

@@ -3,9 +3,10 @@
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, ApiKeyRow};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{ApiKey, KeyLimit, KeyMethods, Rate, matches_pattern, method};
 
-use super::{Auth, Caller, KeyRing, Who, seconds};
+use super::{Auth, Caller, KeyRing, Who};
 
 /// The methods allowed to a key that outlives the login that created it, so that an intercepted login cannot leave an
 /// operator's key behind.
@@ -80,7 +81,7 @@ impl Auth {
             own,
             keys: self.keys.load_full(),
             default_quota: (config.client_rate() > 0.0).then_some((config.client_rate(), config.burst)),
-            now: seconds(self.clock.now()),
+            now: unix_seconds(self.clock.now()),
         }
     }
 }

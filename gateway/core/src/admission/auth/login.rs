@@ -15,13 +15,14 @@ use std::{
 
 use http::{HeaderMap, StatusCode};
 use lineside_certs::{AccessRole, WholeApiKey};
+use lineside_wire::time::unix_seconds;
 use lineside_wire::{ApiKey, NAMED_METHODS};
 use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    Auth, Caller, LoginResult, Origin, UNAUTHENTICATED, Who, seconds,
+    Auth, Caller, LoginResult, Origin, UNAUTHENTICATED, Who,
     sessions::{SESSION_LIFETIME, Sessions, User},
 };
 use crate::{config::Tls, errors::Rejection, transport::proxies};
@@ -78,7 +79,7 @@ impl Auth {
     /// Creates the startup login, which is valid for 15 minutes. Only the first call returns a valid key.
     pub fn make_login(&self) -> WholeApiKey {
         let methods = ["*"].iter().chain(&NAMED_METHODS).map(|method| (*method).to_owned()).collect();
-        let expires = seconds(self.clock.now() + LOGIN_LIFETIME);
+        let expires = unix_seconds(self.clock.now() + LOGIN_LIFETIME);
         let (key, known) = new_key("the login of this start".to_owned(), methods, expires);
         let _already_set = self.login.startup.set(Arc::new(known));
         key
@@ -93,7 +94,7 @@ impl Auth {
         http: SocketAddr,
     ) -> LoginResult {
         let (secret, user) = (rand::random::<u128>(), User { name, role, has_passphrase });
-        let expires = self.login.sessions().add_code(secret, user, seconds(self.clock.now()));
+        let expires = self.login.sessions().add_code(secret, user, unix_seconds(self.clock.now()));
         let code = format!("{CODE_PREFIX}{secret:032x}");
         LoginResult {
             code,
@@ -110,7 +111,7 @@ impl Auth {
     /// # Errors
     /// 401 if the code is invalid. 429 if the address has presented too many invalid codes.
     pub fn log_in(&self, code: &str, address: IpAddr) -> Result<Session, Rejection> {
-        let now = seconds(self.clock.now());
+        let now = unix_seconds(self.clock.now());
         let secret = code.strip_prefix(CODE_PREFIX).and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let Some(User { name, role, has_passphrase }) =
             secret.and_then(|secret| self.login.sessions().take_code(secret, now))
@@ -144,7 +145,7 @@ impl Auth {
         headers: &HeaderMap,
     ) -> Option<Arc<ApiKey>> {
         let presented: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let (id, now) = (presented.id().0, seconds(self.clock.now()));
+        let (id, now) = (presented.id().0, unix_seconds(self.clock.now()));
         let startup = self
             .login
             .startup(id, now)
@@ -159,7 +160,7 @@ impl Auth {
 
     /// Whether `key` is a login that is still valid.
     pub fn is_login(&self, key: &ApiKey) -> bool {
-        self.login.get(*key.id, seconds(self.clock.now())).is_some_and(|login| login.hash == key.hash)
+        self.login.get(*key.id, unix_seconds(self.clock.now())).is_some_and(|login| login.hash == key.hash)
     }
 }
 

@@ -1,3 +1,5 @@
+use std::time::SystemTime;
+
 use http::{HeaderName, HeaderValue};
 use lineside_certs::WholeApiKey;
 use lineside_wire::wall_clock;
@@ -211,7 +213,7 @@ fn a_board_whose_clock_starts_anew_takes_no_key_whose_time_is_over() {
     let last_known = wall_clock() + std::time::Duration::from_secs(1_000_000);
     clock.learn(last_known);
     let shared = Shared::with(optional_keys(), None, clock);
-    let expiry = seconds(last_known);
+    let expiry = unix_seconds(last_known);
     let authenticate = || shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)]));
     shared.auth.set_keys(vec![ApiKey { expires: Some(expiry - 1), ..api_key(&["*"], &["infer"]) }]);
     assert!(authenticate().is_err());
