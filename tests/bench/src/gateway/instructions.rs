@@ -154,13 +154,12 @@ async fn count(members: &Members) -> anyhow::Result<(u64, PathBuf)> {
         _ => &members.http,
     };
     tell_callgrind(counted, &["instrumentation", "on"])?;
-    // Valgrind now translates all code anew, which can take longer than a gateway waits for its node.
-    wait_until_served(&mut http, &body).await?;
     let mut dumps = Dumps { member: counted, counts: &members.counts, taken: 0, since: now() };
     let mut samples = Vec::new();
     for _ in 0..SAMPLES {
         for _ in 0..SAMPLE_REQUESTS {
-            ask(&mut http, &body).await?;
+            // Valgrind stalls a member while it translates code. The median leaves out a sample with such retries.
+            wait_until_served(&mut http, &body).await?;
         }
         samples.push(dumps.take()?);
     }
