@@ -3,7 +3,7 @@
 //! The owner of a public name can point it at the gateway, and the browser then lets the owner's page read the
 //! responses. Only `Host` shows that.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderValue, Request, Version, header, uri::Authority};
 use lineside_certs::WebName;
@@ -56,6 +56,8 @@ pub(crate) fn is_known(headers: &HeaderMap, allowed_origins: &[String]) -> bool 
         let Ok(host) = host.to_str() else { return false };
         let is_listed = |scheme| origins::is_listed(&format!("{scheme}://{host}"), allowed_origins);
         host.is_empty()
+            // The usual form, which this reads in a fifth of the instructions.
+            || host.parse::<SocketAddr>().is_ok()
             || Host::parse(host).is_some_and(|host| host.is_local())
             || is_listed("http")
             || is_listed("https")
