@@ -48,6 +48,9 @@ pub(crate) enum Event {
     NodeRevoked,
     ApiKeyCreated,
     ApiKeyUpdated,
+    ApiKeyRotated,
+    /// The policy of a client's certificate was changed.
+    PolicyUpdated,
     ApiKeyRevoked,
     RotationStarted,
     RotationFinished,

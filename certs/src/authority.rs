@@ -44,8 +44,8 @@ use zeroize::Zeroizing;
 pub use error::{AuthorityError, CA_HELD, JoinRefusal, RenewRefusal};
 pub use kinds::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
-    ApiKeyRow, ApiKeyState, Issued, IssuedRow, JoinCertificates, Lifetimes, Revoke, Rotation, Subject,
-    TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
+    ApiKeyRow, ApiKeyState, Issued, IssuedRow, JoinCertificates, KeyRotation, Lifetimes, Revoke, Rotation,
+    Subject, TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
 };
 pub use transfer::TransferError;
 

@@ -46,7 +46,7 @@
 //! # let exporter = [0; 32]; // Keying material exported from the TLS connection to the CA host.
 //! let now = SystemTime::now();
 //! let authority = Authority::create(&data.join("ca"), "plant 2", now)?;
-//! let order = TokenOrder { role: Role::Client, name: None, lifetime: TOKEN_LIFETIME };
+//! let order = TokenOrder { role: Role::Client, name: None, lifetime: TOKEN_LIFETIME, policy: None };
 //! let line = authority.create_token(&order, now)?.at(vec!["10.0.0.7:7443".to_owned()]).to_string();
 //!
 //! // On the new machine: generate a key. Neither the key nor the token's secret is ever sent.
@@ -131,8 +131,8 @@ pub use audit::{AuditEvent, AuditLog, note_model};
 pub use authority::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, Authority, AuthorityError, CA_HELD, Issued, IssuedRow, JoinCertificates,
-    JoinRefusal, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
-    TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
+    JoinRefusal, KeyRotation, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject,
+    TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
 };
 pub use clock::Clock;
 pub use credentials::Credentials;
@@ -159,7 +159,7 @@ pub use tls::{
 pub use token::{
     InvalidToken, InvalidTokenId, JOIN_EXPORTER_LABEL, TOKEN_ADDRESSES_MAX, TOKEN_BYTES_MAX, Token, TokenId,
 };
-pub use trust::{Trust, TrustDecision, TrustError};
+pub use trust::{ListedClient, Trust, TrustDecision, TrustError, UnknownPolicy};
 pub use web_certificate::WebCertificate;
 pub use web_name::{InvalidWebName, WebName};
 pub use x509::{PeerIdentityError, server_names};

@@ -33,6 +33,12 @@ pub struct PeerIdentity {
 pub(crate) const LOCAL_ADMIN_RANDOM_BYTES: usize = 8;
 
 impl PeerIdentity {
+    /// Whether the holder [was given a policy](crate::Subject::with_policy) when it joined.
+    #[must_use]
+    pub fn is_issued_with_policy(&self) -> bool {
+        self.role == Role::Client && self.node.as_bytes().ends_with(&self.node.client_id())
+    }
+
     /// Whether only a process with access to the data directory of `member` can have this identity: it is the member's
     /// own, or that of its [local admin](crate::Subject::local_admin).
     #[must_use]

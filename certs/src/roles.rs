@@ -69,6 +69,10 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (GATEWAY_LOAD, &[Node, Gateway]),
     (gateway_method::REQUESTS_LIST, EVERYBODY),
     (method::GATEWAY_USAGE, &[Node, Gateway]),
+    // The handler shows a client only its own usage.
+    (gateway_method::USAGE_QUERY, EVERYBODY),
+    (USAGE_FORWARD, &[Node, Gateway]),
+    (GATEWAYS_KNOWN, &[Node, Gateway]),
     (method::UPSTREAMS_LIST, EVERYBODY),
     // A check spends budget. A command on a member's machine has that member's identity.
     (method::UPSTREAMS_CHECK, &[Node, Gateway, Admin]),
@@ -109,6 +113,12 @@ pub const LOG: &str = "log";
 
 /// Returns how many inferences a gateway has forwarded, and how many requests it has in flight.
 pub const GATEWAY_LOAD: &str = "gateway.load";
+
+/// Returns the usage at the called gateway alone.
+pub const USAGE_FORWARD: &str = "usage.forward";
+
+/// Returns the gateways that the called one remembers, also those that are away.
+pub const GATEWAYS_KNOWN: &str = "gateways.known";
 
 /// Makes the called member a CA host.
 pub const CERTS_HOST: &str = "certs.host";

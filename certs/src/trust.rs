@@ -4,21 +4,23 @@
 //! by a CA that is already trusted, and nothing in it may be older than the current list. So a peer can only relay what
 //! the CA signed, and replaying an old list has no effect.
 
+mod clients;
 mod crl;
-pub(crate) mod key_limits;
+mod revisions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::signature;
 use lineside_wire::{
     API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, AUTHORITIES_MAX,
-    ApiKey, ClusterId, ContentHash, KeyLimit, KeyRevision, ModelName, NodeId, REVOKED_MAX, RevokedApiKey,
-    SignedTrust, TrustList, TrustStamp, TrustedAuthority,
+    ApiKey, ClusterId, ContentHash, ModelName, NodeId, REVOKED_MAX, RevokedApiKey, SignedTrust, TrustList,
+    TrustStamp, TrustedAuthority,
 };
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use serde::Deserialize as _;
 
-use self::key_limits::KeyRevisions;
+pub use self::clients::{ListedClient, UnknownPolicy};
+pub(crate) use self::revisions::Revisions;
 use crate::{
     PeerIdentity, Refusal,
     chain::is_trusted_client,
@@ -31,7 +33,7 @@ use crate::{
 /// it, and the maximum number of API keys most of the rest.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum nesting depth of a trust list's document. A valid one has five levels.
+/// The maximum nesting depth of a trust list's document. A valid one has six levels.
 const DEPTH_MAX: usize = 8;
 
 /// A verified trust list. It is immutable, and is replaced as a whole by a newer one.
@@ -45,8 +47,8 @@ pub struct Trust {
     /// The API keys that are not revoked.
     pub(crate) keys: Vec<ApiKey>,
     pub(crate) revoked_keys: BTreeMap<[u8; 8], RevokedApiKey>,
-    /// The newest known revision of each of the `keys` that has one.
-    pub(crate) key_revisions: KeyRevisions,
+    /// The newest known revisions of the clients. They are applied to `keys`.
+    pub(crate) revisions: Revisions,
     pub(crate) signed: Option<SignedTrust>,
 }
 
@@ -170,7 +172,7 @@ impl Trust {
             revoked_nodes,
             keys,
             revoked_keys,
-            key_revisions: KeyRevisions::new(),
+            revisions: Revisions::default(),
             signed: None,
         })
     }
@@ -228,12 +230,19 @@ impl Trust {
             let oldest = next.revoked_keys.iter().min_by_key(|(_, revoked)| **revoked).map(|(id, _)| *id);
             oldest.and_then(|id| next.revoked_keys.remove(&id));
         }
-        let Self { keys, revoked_keys, key_revisions, .. } = &mut next;
-        keys.retain(|key| !revoked_keys.contains_key(&*key.id));
-        // So do the limits of keys, which a stale copy of the CA would set back.
-        *key_revisions =
-            key_limits::newest(keys.iter().map(|key| *key.id), [key_revisions, &self.key_revisions]);
+        // So do the revisions of clients, which a stale copy of the CA would set back.
+        next.revisions.merge(&self.revisions);
+        next.update_clients();
         Ok(next)
+    }
+
+    /// Drops the clients that are revoked, and applies the revisions to the others.
+    fn update_clients(&mut self) {
+        let Self { keys, revoked_keys, revoked_nodes, revisions, .. } = self;
+        keys.retain(|key| !revoked_keys.contains_key(&*key.id));
+        let ids: BTreeSet<_> = keys.iter().map(|key| *key.id).collect();
+        revisions.retain(|id| ids.contains(id), |node| revoked_nodes.contains(node));
+        keys.iter_mut().for_each(|key| revisions.apply(key));
     }
 
     /// The list's number and hash, which members announce to each other.
@@ -263,21 +272,13 @@ impl Trust {
         signature.is_some_and(|signature| self.roots.iter().any(|root| root.has_signed(&bytes, &signature)))
     }
 
-    /// The API keys that are not revoked. A gateway loads them at startup and after every change of the list, and
-    /// checks their expiry itself.
+    /// The API keys that are not revoked.
     #[must_use]
     pub fn keys(&self) -> &[ApiKey] {
         &self.keys
     }
 
-    /// Returns the rate limit of one of the [`keys`](Self::keys), if it has its own.
-    #[must_use]
-    pub fn key_limit(&self, key: &ApiKey) -> Option<KeyLimit> {
-        let revision = self.key_revisions.get(&*key.id);
-        revision.map_or_else(|| KeyLimit::of_whole(key.rate, key.burst), |revision| revision.limit)
-    }
-
-    /// Returns whether the signed list lacks a revocation, or the update of a key, from an earlier list.
+    /// Returns whether the signed list lacks a revocation, or the update of a client, from an earlier list.
     ///
     /// Such a list comes from a stale copy of the CA that made changes in isolation, and should be sent the missing
     /// revocations.
@@ -285,8 +286,7 @@ impl Trust {
     pub fn lacks_revocations(&self) -> bool {
         let Some(signed) = &self.signed else { return false };
         let Ok(list) = decode(signed) else { return false };
-        let listed = key_limits::revisions_in(&signed.document).unwrap_or_default();
-        if self.key_revisions.iter().any(|(id, newest)| listed.get(id) < Some(newest)) {
+        if !Revisions::read(&signed.document).unwrap_or_default().covers(&self.revisions) {
             return true;
         }
         let nodes: BTreeSet<_> = list.revoked_nodes.into_iter().collect();
@@ -430,13 +430,12 @@ impl Trust {
         let issuing = list.issuing;
         let revoked_nodes = list.revoked_nodes.into_iter().collect();
         let revoked_keys: BTreeMap<_, _> = list.revoked_keys.iter().map(|key| (*key.id, *key)).collect();
-        let live =
-            |key: &ApiKey| !revoked_keys.contains_key(&*key.id) && !crate::migrate::is_placeholder_key(key);
-        let keys: Vec<_> = list.keys.into_iter().filter(live).collect();
-        let listed = key_limits::revisions_in(&signed.document)?;
-        let key_revisions = key_limits::newest(keys.iter().map(|key| *key.id), [&listed]);
-        let signed = Some(signed.clone());
-        Ok(Self { cluster, stamp, issuing, roots, revoked_nodes, keys, revoked_keys, key_revisions, signed })
+        let keys = list.keys.into_iter().filter(|key| !crate::migrate::is_placeholder_key(key)).collect();
+        let (revisions, signed) = (Revisions::read(&signed.document)?, Some(signed.clone()));
+        let mut trust =
+            Self { cluster, stamp, issuing, roots, revoked_nodes, keys, revoked_keys, revisions, signed };
+        trust.update_clients();
+        Ok(trust)
     }
 }
 
@@ -561,15 +560,16 @@ pub(crate) fn signed_bytes(document: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a list as the document that is signed.
-pub(crate) fn encode(list: &TrustList, key_revisions: &[KeyRevision]) -> Vec<u8> {
+pub(crate) fn encode(list: &TrustList, revisions: &Revisions) -> Vec<u8> {
     #[derive(serde::Serialize)]
     struct Document<'a> {
         #[serde(flatten)]
         list: &'a TrustList,
-        #[serde(skip_serializing_if = "<[_]>::is_empty")]
-        key_revisions: &'a [KeyRevision],
+        #[serde(flatten)]
+        revisions: revisions::Listed,
     }
-    rmp_serde::to_vec_named(&Document { list, key_revisions }).expect("a trust list can be written")
+    rmp_serde::to_vec_named(&Document { list, revisions: revisions.listed() })
+        .expect("a trust list can be written")
 }
 
 #[cfg(test)]

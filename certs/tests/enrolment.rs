@@ -26,7 +26,7 @@ impl Plant {
     }
 
     fn token(&self) -> Token {
-        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
+        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None };
         self.authority.create_token(&order, wall_clock()).unwrap().at(vec!["127.0.0.1:7443".to_owned()])
     }
 

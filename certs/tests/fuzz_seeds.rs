@@ -248,7 +248,7 @@ fn enrolments() -> BTreeMap<String, Vec<u8>> {
     let ca = TestCa::open();
     let mut seeds = BTreeMap::new();
     let mut seed = |name: &str, bytes: Vec<u8>| assert!(seeds.insert(name.to_owned(), bytes).is_none());
-    let order = TokenOrder { role: Role::Node, name: None, lifetime: Duration::from_secs(900) };
+    let order = TokenOrder { role: Role::Node, name: None, lifetime: Duration::from_secs(900), policy: None };
     let token = ca.authority.create_token(&order, ca.now).unwrap();
     let request = CertificateRequest::new();
     let params = request.join_params(&token, Role::Node, "press", &[7; 32]);

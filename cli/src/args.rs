@@ -63,6 +63,8 @@ enum Command {
     Members(commands::members::MembersArgs),
     /// Show why a request was slow, and who was rejected
     Requests(commands::requests::RequestsArgs),
+    /// Show which client has used which model, and what is left of quotas
+    Usage(commands::usage::UsageArgs),
     /// Measure the round-trip time to members
     Ping(commands::ping::PingArgs),
     /// List the stations, trigger one, or watch its PLC's signals
@@ -229,6 +231,7 @@ impl Cli {
             Command::Runtime(command) => command.run(),
             Command::Config(command) => command.run(),
             Command::Requests(args) => args.run(),
+            Command::Usage(args) => args.run(),
             Command::Members(args) => args.run(),
             Command::Models(args) => args.run(),
             Command::Rollout(command) => command.run(),

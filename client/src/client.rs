@@ -7,7 +7,7 @@ mod member_cache;
 mod trust_agent;
 mod watch;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use lineside_balancer::Pool;
 use lineside_certs::Credentials;
@@ -62,7 +62,8 @@ impl Client {
     /// `identity` is an identity, its directory, or its two files `(certificate, key)`. `addresses` have the form
     /// `"10.0.0.7:7443"`. A program with a token instead of an identity uses [`Client::join`].
     ///
-    /// A client's identity directory also caches the members' addresses, which are tried after `addresses`. A client
+    /// A client's identity directory also caches the members' addresses, which are tried after `addresses`. If none
+    /// of them responds, the client looks for its cluster by mDNS. A client
     /// certificate that has expired is renewed here, if one of those members is a CA host (has the CA's key).
     ///
     /// # Errors
@@ -83,10 +84,21 @@ impl Client {
     ) -> Result<Self, ConnectError> {
         let seeds =
             connect::resolve_seeds(addresses, cache.as_ref().map_or(&[], MemberCache::addresses)).await?;
-        expired::renew_if_expired(&identity, &seeds).await?;
-        let shared = Shared::connect(identity.credentials(), seeds).await?;
+        let attempt = async |seeds: Vec<SocketAddr>| {
+            expired::renew_if_expired(&identity, &seeds).await?;
+            Shared::connect(identity.credentials(), seeds).await
+        };
+        let shared = match attempt(seeds.clone()).await {
+            Err(error) if error.may_have_moved() => {
+                match connect::find_others(identity.credentials(), &seeds).await {
+                    found if found.is_empty() => return Err(error),
+                    found => attempt(found).await?,
+                }
+            }
+            outcome => outcome?,
+        };
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&shared).refresh_members());
+        tasks.spawn(Arc::clone(&shared).refresh_members(identity.credentials().clone()));
         tasks.spawn(Arc::clone(&shared).fail_back());
         let pool = shared.pool.clone();
         tasks.spawn(async move { pool.probe().await });

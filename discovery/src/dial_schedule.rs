@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_mdns::HINT_ADDRESSES_MAX;
 use lineside_wire::{NodeId, backoff};
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::Instant;
@@ -31,8 +32,6 @@ pub(crate) const DIALS_MAX: usize = 4;
 
 /// Maximum hinted members. Any host on the LAN can send hints.
 pub(crate) const HINTS_MAX: usize = MEMBERS_MAX;
-/// Maximum addresses per hinted member.
-pub(crate) const HINT_ADDRESSES_MAX: usize = lineside_wire::MEMBER_ADDRESSES_MAX;
 /// Minimum interval between dials of a hinted address. Failures double it up to [`HINT_INTERVAL_MAX`].
 const HINT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 

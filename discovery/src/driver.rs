@@ -8,6 +8,7 @@ mod turn;
 use std::{io, panic, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
+use lineside_mdns::{Mdns, MdnsEvent};
 use lineside_wire::{MemberState, NodeId};
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{
@@ -17,13 +18,8 @@ use tokio::{
 
 use self::tasks::{TaskResult, Tasks};
 use crate::{
-    Carrier, ClusterView, Counters, DiscoveryConfig, MdnsState,
-    dial_schedule::DialSchedule,
-    discovery::Shared,
-    epoch::EpochFile,
-    gossip::Gossip,
-    mdns::{Mdns, MdnsEvent},
-    member_file::MemberFile,
+    Carrier, ClusterView, Counters, DiscoveryConfig, MdnsState, dial_schedule::DialSchedule,
+    discovery::Shared, epoch::EpochFile, gossip::Gossip, member_file::MemberFile,
 };
 
 /// Maximum sleep, so that the watchdog can distinguish an idle thread from a stuck one.

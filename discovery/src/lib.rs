@@ -32,7 +32,7 @@
 //!   failed probes raise it, and it decays with time. There are no nacks, and confirmations do not shorten a suspicion.
 //! * The buddy system notifies a suspect when a packet arrives from it, not when it is probed.
 //!
-//! **mDNS and DNS-SD** (RFC 6762 and 6763), by `mdns-sd`, supply only addresses to dial. Dials, announcements and
+//! **mDNS and DNS-SD** ([`lineside_mdns`]) supply only addresses to dial. Dials, announcements and
 //! fetches are retried with capped backoff and 20 % jitter.
 //!
 //! # Invariants
@@ -105,9 +105,7 @@ mod epoch;
 mod error;
 mod fetches;
 mod gossip;
-mod hint;
 mod identity;
-mod mdns;
 mod member_file;
 mod pace;
 mod publish;
@@ -127,7 +125,7 @@ pub use carrier::{BoxFuture, Carrier, GreetError};
 pub use counters::{Counters, GossipCounters, MdnsState};
 pub use discovery::{Discovery, DiscoveryConfig, Opened};
 pub use error::DiscoveryError;
-pub use mdns::MdnsConfig;
+pub use lineside_mdns::MdnsConfig;
 pub use member_file::{remembered_addresses, remembered_members};
 pub use pace::{Pace, PaceError};
 pub use view::{ClusterView, Member};

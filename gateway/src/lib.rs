@@ -27,8 +27,12 @@ mod web_ui;
 
 pub use lineside_gateway_core::{
     admission::{
-        auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginParams, LoginResult, SESSION_LIFETIME},
-        limit::EXCHANGE_INTERVAL,
+        auth::{
+            CODE_LIFETIME, LOGIN_LIFETIME, LoginParams, LoginResult, Permission, SESSION_LIFETIME,
+            check_policy, redact_members,
+        },
+        limit::{EXCHANGE_INTERVAL, SavedBucket},
+        quota,
     },
     cluster::{
         Administration, Change, Check, Cluster, GatewayLoad, InferenceBackend, Invitation, JobBackend,
@@ -45,7 +49,7 @@ pub use lineside_gateway_core::{
     routing::report as upstream_report,
     telemetry::{access_log, metrics::RequestCounts, observe},
     transport::tls::{WebTls, WebTlsError},
-    upstream, worker_pool,
+    upstream, usage, worker_pool,
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
 pub use lineside_gateway_rpc::records;

@@ -30,7 +30,7 @@ const MODULES: &str = "<!-- modules -->";
 const TRANSLATIONS: [&str; 2] = ["de.js", "zh.js"];
 
 /// The name prefixes of the modules that are fetched only when their view is opened.
-const ON_DEMAND: [&str; 2] = ["setup", "keys"];
+const ON_DEMAND: [&str; 3] = ["setup", "keys", "usage"];
 
 /// Makes the UI warn that its timings come from an unoptimised binary.
 const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
@@ -42,7 +42,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 67] = files![
+const FILES: [(&str, &str, &[u8]); 68] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -91,6 +91,7 @@ const FILES: [(&str, &str, &[u8]); 67] = files![
     "widgets.js": SCRIPT,
     "login.js": SCRIPT,
     "keys.js": SCRIPT,
+    "usage.js": SCRIPT,
     "upload.js": SCRIPT,
     "versions.js": SCRIPT,
     "dependents.js": SCRIPT,

@@ -400,6 +400,23 @@ const en = {
   newConversation: "New conversation",
   exampleQuestion: "Why do bearings wear?",
 
+  // Usage.
+  usage: "Usage",
+  usageNeedsLogin: "Log in to see who has used what.",
+  usageOwn: "This is your own usage. An operator sees that of all clients.",
+  usageMissing: (/** @type {string} */ names) => `The counts of ${names} are lacking: no response.`,
+  usageAll: "All clients",
+  usageMeasure: "Measure",
+  usageFields: byName({ requests: "Requests", rejected: "Rejected", failed: "Failed", rows: "Rows", tokens: "Tokens", compute_us: "Compute time" }),
+  usagePeriods: byName({ day: "24 hours", month: "30 days" }),
+  usagePerBar: byName({ day: "Per hour", month: "Per day (UTC)" }),
+  noUsage: "No model was used in this period.",
+  quotas: "Quotas",
+  quota: "Quota",
+  quotaUsed: "Used",
+  quotaReturns: "Returns",
+  keyPriority: (/** @type {string} */ level) => `priority ${level}`,
+
   // Keys.
   keys: "Keys",
   keysNeedLogin: "Log in to create and revoke API keys.",

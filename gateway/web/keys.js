@@ -125,7 +125,7 @@ function limitText(own, fallback) {
 }
 
 /** @param {any} key @param {Resource} list @returns {import("./widgets.js").TableRow} */
-function row({ id, name, models, methods, role, expires, state: word, revocable, why_not_revocable, local_only, limit, updatable, why_not_updatable }, list) {
+function row({ id, name, models, methods, role, expires, state: word, revocable, why_not_revocable, local_only, limit, quota, priority, updatable, why_not_updatable }, list) {
   const [named, limitId] = [`${name} (${id})`, `limit ${id}`];
   const label = list.data.keys.some((/** @type {any} */ other) => other.name === name && other.id !== id) ? named : name;
   const update = async (/** @type {Record<string, string>} */ { rate, burst }) => {
@@ -142,8 +142,8 @@ function row({ id, name, models, methods, role, expires, state: word, revocable,
     [h("b", null, name), id === news.caller?.id && h("small", null, ` ${t.yourKey}`), h("small", { class: "below" }, id)],
     state(...(STATES[word] ?? ["idle", word])),
     models.join(", "),
-    h("small", null, [ROLES[role] ?? methods.join(", "), ...(local_only ? ["local-only"] : [])].join(", ")),
-    word === "live" ? [h("div", null, limitText(limit, list.data.default_limit)), updatable ? confirmButton(limitId, t.change, t.changeLimit(label)) : obstacle] : "–",
+    h("small", null, [ROLES[role] ?? methods.join(", "), ...(local_only ? ["local-only"] : []), ...(priority === "normal" ? [] : [t.keyPriority(priority)])].join(", ")),
+    word === "live" ? [h("div", null, limitText(limit, list.data.default_limit)), quota.length > 0 && h("div", null, `${t.quota}: ${quota.join(", ")}`), updatable ? confirmButton(limitId, t.change, t.changeLimit(label)) : obstacle] : "–",
     expires ? until(expires * 1000) : t.never,
     word === "live" && (revocable ? confirmButton(id, t.revoke, t.revokeNamed(label)) : h("small", null, t.notRevocable, " ", h("span", { lang: "en" }, why_not_revocable))),
   ];

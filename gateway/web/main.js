@@ -30,6 +30,7 @@ const VIEWS = {
   parts: { title: t.parts, view: parts.view, isListed: parts.exist },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
+  usage: { title: t.usage, view: onDemand(t.usage, () => import("./usage.js")), isListed: () => may("requests.get") || may("infer") },
   jobs: { title: t.jobs, view: jobs.view, isListed: jobs.exist },
   machines: { title: t.machines, view: machines.view },
   upstreams: { title: t.upstreams, view: upstreams.view, isListed: upstreams.exist },

@@ -18,7 +18,7 @@ document.documentElement.lang = t.locale;
 
 /** @param {Intl.NumberFormatOptions} options */
 const format = (options) => new Intl.NumberFormat(tag, options);
-const whole = format({ maximumFractionDigits: 0 });
+export const whole = format({ maximumFractionDigits: 0 });
 const one = format({ maximumFractionDigits: 1 });
 const three = format({ maximumSignificantDigits: 3 });
 const thousandths = format({ minimumFractionDigits: 3, maximumFractionDigits: 3, useGrouping: false });
@@ -27,6 +27,7 @@ const hours = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", 
 const clockWithSeconds = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const dayWithSeconds = new Intl.DateTimeFormat(tag, { hourCycle: "h23", day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const day = new Intl.DateTimeFormat(tag, { hourCycle: "h23", day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+const dayInUtc = new Intl.DateTimeFormat(tag, { day: "numeric", month: "short", timeZone: "UTC" });
 const dayOfWeek = new Intl.DateTimeFormat(tag, { weekday: "short" });
 const full = new Intl.DateTimeFormat(tag, { hourCycle: "h23", dateStyle: "medium", timeStyle: "medium" });
 const relative = new Intl.RelativeTimeFormat(tag, { numeric: "auto" });
@@ -84,6 +85,9 @@ export const clock = (at) => hours.format(at);
 
 /** @param {number} at */
 export const weekday = (at) => dayOfWeek.format(at);
+
+/** @param {number} at */
+export const utcDate = (at) => dayInUtc.format(at);
 
 /** @param {number} at */
 export const dateTime = (at) => full.format(at);

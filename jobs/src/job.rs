@@ -2,7 +2,7 @@
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use lineside_wire::NodeId;
+use lineside_wire::{CallPriority, NodeId, Priority};
 use serde::{Deserialize, Serialize};
 
 use crate::{JobId, UnixMs};
@@ -120,9 +120,23 @@ pub struct Webhook {
     pub retried_at: UnixMs,
 }
 
-/// Maps a priority to its sort key in the queue: 1 comes first, 0 last.
-pub(crate) fn rank(priority: u8) -> i64 {
-    if priority == 0 { 256 } else { i64::from(priority) }
+/// The distance between the ranks of two owners' priorities.
+pub(crate) const RANKS_APART: i64 = 512;
+
+/// Returns the sort key in the queue: by the owner's priority, and then by the job's, of which 1 comes first and 0 last.
+pub(crate) fn rank(CallPriority { client, requested }: CallPriority) -> i64 {
+    rank_before(client) + if requested == 0 { 256 } else { i64::from(requested) }
+}
+
+/// Returns the rank just before the first of an owner with this priority. It is 0 for the default.
+pub(crate) const fn rank_before(owner: Priority) -> i64 {
+    (owner as i64 - Priority::Normal as i64) * RANKS_APART
+}
+
+/// The inverse of [`rank`].
+pub(crate) fn priority_of(rank: i64) -> CallPriority {
+    let client = Priority::ALL.into_iter().rfind(|owner| rank_before(*owner) < rank).unwrap_or_default();
+    CallPriority { client, requested: rank.rem_euclid(RANKS_APART).try_into().unwrap_or(0) }
 }
 
 /// A job to submit.

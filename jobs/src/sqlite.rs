@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_wire::NodeId;
+use lineside_wire::{CallPriority, NodeId, Priority};
 use tokio::sync::broadcast;
 
 use crate::{
@@ -262,7 +262,11 @@ impl JobStore for SqliteStore {
         Box::pin(self.table.call(Durability::Crash, move |table| table.mark_delivered(delivered, now)))
     }
 
-    fn models(&self) -> Later<'_, Vec<(String, u8)>> {
+    fn set_priorities(&self, priorities: Vec<(Owner, Priority)>) -> Later<'_, ()> {
+        Box::pin(self.table.call(Durability::Crash, move |table| table.set_priorities(priorities)))
+    }
+
+    fn models(&self) -> Later<'_, Vec<(String, CallPriority)>> {
         Box::pin(self.reader.call(Durability::Crash, |table| table.models()))
     }
 

@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use lineside_wire::{CallPriority, Priority};
 use tokio::sync::broadcast;
 
 use crate::{
@@ -211,7 +212,10 @@ pub trait JobStore: Send + Sync + 'static {
     fn mark_delivered(&self, delivered: Delivered, now: UnixMs) -> Later<'_, UnixMs>;
 
     /// The models that have waiting jobs, each with the highest priority among them.
-    fn models(&self) -> Later<'_, Vec<(String, u8)>>;
+    fn models(&self) -> Later<'_, Vec<(String, CallPriority)>>;
+
+    /// Orders the jobs of these owners by these priorities, before their own. Other owners have the default.
+    fn set_priorities(&self, priorities: Vec<(Owner, Priority)>) -> Later<'_, ()>;
 
     /// Claims the next job of a model: by priority, then owners and their batches in turn, then by arrival. Its lease
     /// lasts until `lease_until`, unless it is renewed.

@@ -20,6 +20,7 @@ mod links;
 mod machine;
 mod network;
 mod other_cluster;
+mod quotas;
 mod rejections;
 mod survey;
 mod upstreams;
@@ -32,12 +33,12 @@ use lineside_certs::{ApiKeyId, ApiKeyState, Authority, Credentials};
 use lineside_diagnosis::{capacity, expiry, subject};
 use lineside_discovery::Discovery;
 use lineside_disk::{FileWorker, secret};
-use lineside_gateway::{Services, Tls, upstream_report::UpstreamReport};
+use lineside_gateway::{Services, Tls};
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::{brokers, local_member::LocalMember, state::ClusterState},
 };
-use lineside_member_serving::quality;
+use lineside_member_serving::{quality, rpc::service::MemberService};
 use lineside_mesh::{AddressBook, PathKind};
 use lineside_wire::{
     Diagnostic, MemberRow, ModelName, NodeId, Severity, Standing, problem, time::unix_seconds,
@@ -85,8 +86,7 @@ pub(crate) struct HealthMonitor {
     pub(crate) credentials: Credentials,
     pub(crate) ca: CaHandle,
     pub(crate) gateway: Option<Arc<Services>>,
-    /// Reads the state of the gateway's upstreams and routes.
-    pub(crate) upstreams: Box<dyn Fn() -> UpstreamReport + Send + Sync>,
+    pub(crate) service: Arc<MemberService>,
     pub(crate) settings: watch::Receiver<Arc<Config>>,
 }
 
@@ -198,9 +198,16 @@ impl HealthMonitor {
             let lost =
                 self.gateway.as_ref().and_then(|gateway| gateway.shared.access_log.problem(Instant::now()));
             self.warn(subject::ACCESS_LOG, lost.map(|why| format!("the access log loses lines: {why}")));
-            for (about, problems) in upstreams::problems(&(self.upstreams)()) {
+            let unsaved = self.service.usage.get().and_then(|keeper| keeper.problem());
+            self.warn(
+                subject::USAGE,
+                unsaved.map(|why| format!("the usage is not saved, and a restart loses it: {why}")),
+            );
+            let Some(gateway) = self.service.gateway.get() else { continue };
+            for (about, problems) in upstreams::problems(&gateway.upstreams()) {
                 self.publish(about, problems);
             }
+            self.publish(subject::QUOTAS, quotas::warnings(gateway.shared()));
         }
     }
 

@@ -8,8 +8,8 @@
 //!
 //! **Order.** Requests are ordered by priority, then earliest deadline first (EDF). The first is the *leader* of the
 //! next batch, and requests of its shape fill that batch in the same order, up to `max_size` rows. A request that does
-//! not fit is skipped for smaller ones, and keeps its position. Requests of a sequence run one at a time, in arrival
-//! order.
+//! not fit is skipped for smaller ones, and keeps its position. The requests of clients with a lower priority than the
+//! leader's stay out, since they would lengthen its run. Requests of a sequence run one at a time, in arrival order.
 //!
 //! **Starvation.** The oldest request leads every [`OLDEST_EVERY`]th batch, whatever its priority and deadline. A ready
 //! request with `n` older ones therefore runs within `16 × (n + 1)` batches, however many arrive later.
@@ -24,6 +24,8 @@
 //! **No adaptive LIFO.** LIFO helps a queue that admits more than it can serve, whose oldest requests are already late.
 //! Here admission rejects calls that would miss their deadline, the adaptive limit keeps the delay to half of the time
 //! budget, and expired calls never run. All queued requests can thus finish in time, and for those EDF is optimal.
+
+use lineside_wire::{CallPriority, Priority};
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -75,12 +77,28 @@ impl BatchRules {
         self.preferred.last().copied().unwrap_or(self.max_size)
     }
 
-    /// Maps a requested priority to its level, 1 the highest. The queue's levels are one less, as they index an array.
+    /// The number of levels for each priority of clients.
+    pub(crate) fn levels_each(&self) -> u8 {
+        self.levels.max(1)
+    }
+
+    /// Maps a call's priorities to its level, 0 the highest: by that of its client, and then by the requested one.
     ///
-    /// An unspecified or out-of-range priority falls back to `default_priority`, and then to the lowest.
-    pub(crate) fn level(&self, priority: u8) -> u8 {
+    /// An unspecified or out-of-range priority falls back to `default_priority`, and then to the lowest. A model without
+    /// levels of its own has those of the clients, of which a call may ask for a lower one.
+    pub(crate) fn level(&self, priority: CallPriority) -> u8 {
+        if self.levels == 0 {
+            return priority.lowered() as u8;
+        }
         let is_valid = |level: &u8| (1..=self.levels).contains(level);
-        [priority, self.default_priority].into_iter().find(is_valid).unwrap_or(self.levels)
+        let own =
+            [priority.requested, self.default_priority].into_iter().find(is_valid).unwrap_or(self.levels);
+        priority.client as u8 * self.levels + own - 1
+    }
+
+    /// Returns the client's priority that a level belongs to.
+    pub(crate) fn client_priority(&self, level: u8) -> Priority {
+        Priority::ALL[usize::from(level / self.levels_each())]
     }
 }
 
@@ -98,8 +116,7 @@ pub(crate) struct RequestMeta {
     pub(crate) rows: u64,
     /// The remaining dimensions, which must be equal within a batch. With `None`, the request runs alone.
     pub(crate) shape: Option<Arc<[u64]>>,
-    /// The requested priority; 0 if unspecified.
-    pub(crate) priority: u8,
+    pub(crate) priority: CallPriority,
     /// Whether the request has line priority.
     pub(crate) is_line: bool,
     pub(crate) arrived: Instant,
@@ -286,7 +303,7 @@ impl<J> Batcher<J> {
     }
 
     /// Counts the ready requests that would run before a new one with this priority and deadline.
-    pub(crate) fn count_ahead(&self, priority: u8, deadline: Instant) -> usize {
+    pub(crate) fn count_ahead(&self, priority: CallPriority, deadline: Instant) -> usize {
         let key = Key { level: self.rules.level(priority).saturating_add(1), deadline, id: self.next_id };
         self.ready.values().filter(|item| item.key < key).count()
     }
@@ -358,8 +375,11 @@ impl<J> Batcher<J> {
         let mut skipped = 0;
         // The number of requests in the longest prefix of the batch that has a preferred size.
         let mut preferred_len = preferred.binary_search(&rows).is_ok().then_some(1);
-        for Key { id, .. } in self.by_shape.get(shape).into_iter().flatten().filter(|key| key.id != leader) {
-            if rows == max || skipped == SKIPPED_MAX {
+        let client_priority = |key: &Key| self.rules.client_priority(key.level - 1);
+        for key @ Key { id, .. } in
+            self.by_shape.get(shape).into_iter().flatten().filter(|key| key.id != leader)
+        {
+            if rows == max || skipped == SKIPPED_MAX || client_priority(&first.key) < client_priority(key) {
                 break;
             }
             let Some(other) = self.ready.get(id) else { continue };

@@ -14,7 +14,7 @@ use lineside_node_repository::{Signature, VersionId, settings::Settings};
 use lineside_node_runtime::backend::{Options, STACK_BYTES, Session, providers::shares_cores};
 use lineside_node_runtime::{run_budget::RunBudget, snapshot::Snapshot};
 use lineside_node_tasks::Tasks;
-use lineside_wire::{EngineInfo, ExecutionInfo, NodeId, fingerprint};
+use lineside_wire::{CallPriority, EngineInfo, ExecutionInfo, NodeId, fingerprint};
 
 use crate::{
     batcher::{BatchRules, WaitingRequest},
@@ -226,7 +226,7 @@ impl Model {
     }
 
     /// Counts the queued calls that would run before a new one with this priority and deadline.
-    pub(crate) fn count_ahead(&self, priority: u8, deadline: tokio::time::Instant) -> usize {
+    pub(crate) fn count_ahead(&self, priority: CallPriority, deadline: tokio::time::Instant) -> usize {
         self.scheduler.upgrade().map_or(0, |scheduler| scheduler.count_ahead(priority, deadline))
     }
 

@@ -20,7 +20,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, never};
 use lineside_node_repository::Signature;
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_node_tasks::{DecodedImage, Request, Tasks, split_report};
-use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Task, Tensor};
+use lineside_wire::{CallPriority, Fault, FaultCode, InferParams, ModelName, Task, Tensor};
 use tokio::time::Instant;
 
 use self::execution::Execution;
@@ -153,7 +153,7 @@ impl Session for PipelineSession {
         let params = bare_params(&self.name, outputs.collect());
         let terms = StepTerms {
             caller: Caller::default(),
-            priority: 0,
+            priority: CallPriority::default(),
             is_line: false,
             deadline: Instant::now() + CALL_TIME_MAX,
         };

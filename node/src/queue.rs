@@ -29,7 +29,8 @@
 //! - The **adaptive concurrency limit** is delay-based, like the gradient limit of Netflix's concurrency-limits. It
 //!   measures the queue delay directly instead of inferring it from latency. As in CoDel, the delay is compared with a
 //!   target, but the target is per call, the mean counts rather than the minimum, and a lower limit drops no call.
-//! - **Priority load shedding** displaces the newest queued call of the lowest priority.
+//! - **Priority load shedding** displaces the newest queued call of the lowest priority, down to the places that each
+//!   priority of clients keeps.
 //! - **Longest queue drop** over models and then hashed callers, as in stochastic fair queueing, shares a full queue
 //!   fairly. Unlike there, calls run by priority and deadline rather than round robin.
 
@@ -51,7 +52,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_wire::LoadReport;
+use lineside_wire::{CallPriority, LoadReport};
 use tokio::{sync::Notify, time::Instant};
 
 use self::permit::State;
@@ -98,8 +99,7 @@ pub(crate) struct AdmissionRequest {
     pub(crate) remaining: Duration,
     /// Remainder of the model's queue timeout, if it has one.
     pub(crate) queue_timeout: Option<Duration>,
-    /// The requested priority; 0 if unspecified.
-    pub(crate) priority: u8,
+    pub(crate) priority: CallPriority,
     pub(crate) caller: Caller,
     /// The queued calls that run before it, if they were counted. By default, all of its priority and higher ones.
     pub(crate) ahead: Option<usize>,

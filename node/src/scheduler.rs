@@ -20,6 +20,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
+use lineside_wire::CallPriority;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -166,7 +167,7 @@ impl<J> Scheduler<J> {
     }
 
     /// Counts the requests that would run before a new one with this priority and deadline.
-    pub(crate) fn count_ahead(&self, priority: u8, deadline: Instant) -> usize {
+    pub(crate) fn count_ahead(&self, priority: CallPriority, deadline: Instant) -> usize {
         self.filled().count_ahead(priority, deadline.into_std())
     }
 

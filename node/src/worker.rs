@@ -14,7 +14,7 @@ use std::sync::Arc;
 use lineside_node_repository::{LoadError, VersionId};
 use lineside_node_runtime::backend::{OpenError, Session, guarded};
 use lineside_node_tasks::Tasks;
-use lineside_wire::{Fault, FaultCode, NodeId};
+use lineside_wire::{CallPriority, Fault, FaultCode, NodeId};
 use tokio::time::Instant;
 use tracing::{error, warn};
 
@@ -63,7 +63,7 @@ pub(crate) struct WorkerResources {
 
 impl WorkerResources {
     /// Parks a call whose run was contended. It runs again from the start once its claim is granted.
-    fn await_memory(&self, job: QueuedRequest, priority: u8) {
+    fn await_memory(&self, job: QueuedRequest, priority: CallPriority) {
         let now = Instant::now();
         // The other half of the time is for the run, here or on another node.
         let until = now + job.deadline.saturating_duration_since(now) / 2;
@@ -92,7 +92,7 @@ impl Worker {
         let Some(batch) = self.resources.scheduler.next() else { return false };
         // A request of a sequence runs alone.
         let sequence = batch.first().and_then(|first| first.meta.sequence.clone());
-        let priority = batch.first().map_or(0, |first| first.meta.priority);
+        let priority = batch.first().map(|first| first.meta.priority).unwrap_or_default();
         let (mut own, is_broken) = match self.resources.instances.of_worker(self.number).claim() {
             Ok(own) => (own, false),
             Err(broken) => (broken, true),

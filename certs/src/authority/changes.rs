@@ -12,7 +12,9 @@ use rcgen::PublicKeyData as _;
 use zeroize::Zeroizing;
 
 use super::{
-    Authority, AuthorityError, IssuedRow, Revoke, Rotation, TOKEN_LIFETIME_MAX, TokenOrder, check_name,
+    Authority, AuthorityError, IssuedRow, Revoke, Rotation, TOKEN_LIFETIME_MAX, TokenOrder,
+    api_keys::check_holder_policy,
+    check_name,
     keys::{self, AuthorityKeys},
     publish,
     registry::{ListFull, Merged, NewToken, Revoked, seconds},
@@ -45,6 +47,12 @@ impl Draft<'_> {
             return Err(AuthorityError::TokenLifetime(order.lifetime));
         }
         order.name.as_deref().map_or(Ok(()), check_name)?;
+        if let Some(policy) = &order.policy {
+            if order.role != Role::Client {
+                return Err(AuthorityError::Policy("only a client has one: add --role client".to_owned()));
+            }
+            check_holder_policy(policy)?;
+        }
         self.check_current()?;
         // The joiner would be mistaken for a surviving member, and end the hold.
         self.check_not_held()?;
@@ -61,6 +69,7 @@ impl Draft<'_> {
             role: order.role,
             name: order.name.clone(),
             expires,
+            policy: order.policy.clone(),
         };
         self.registry.add_token(new, self.now).map_err(|_| AuthorityError::TooManyTokens)?;
         self.changed = true;

@@ -138,7 +138,13 @@ impl Draft<'_> {
         }
         let name = name.unwrap_or_else(|| params.name.clone());
         check_name(&name).map_err(|error| JoinRefusal::Request(error.to_string()))?;
-        let certified = self.certify(&csr.key, &Subject::new(params.role, name))?;
+        let policy = self.registry.token_policy(token);
+        let subject =
+            if policy.is_some() { Subject::with_policy(name) } else { Subject::new(params.role, name) };
+        let certified = self.certify(&csr.key, &subject)?;
+        if let Some(policy) = policy {
+            self.set_holder_policy((subject.node, subject.name), &policy, &format!("token {token}"))?;
+        }
         let used = Used {
             at: seconds(self.now),
             node: certified.row.node,

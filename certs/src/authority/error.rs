@@ -125,6 +125,14 @@ pub enum AuthorityError {
     /// The options of an API key are invalid, or would permit nothing.
     #[error("invalid API key options: {0}")]
     ApiKey(String),
+    /// A client's policy is invalid, or would permit nothing.
+    #[error("invalid policy: {0}")]
+    Policy(String),
+    /// A live API key has this name.
+    #[error(
+        "a live key is already named {0:?}: choose another name, or give that key a new secret with `lineside keys rotate`"
+    )]
+    KeyNameTaken(String),
     /// The trust list has reached its limit of revocations.
     #[error(
         "{REVOKED_MAX} certificates and nodes are revoked, and the trust list is full: rotate the CA \

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 pub use lineside_wire::API_KEY_PUSH;
-use lineside_wire::{KeyMethods, NAMED_METHODS, NodeId, Role, SignedTrust, method};
+use lineside_wire::{ClientPolicy, KeyLimit, NAMED_METHODS, NodeId, Role, SignedTrust, method};
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
@@ -26,6 +26,18 @@ impl Subject {
     #[must_use]
     pub fn new(role: Role, name: impl Into<String>) -> Self {
         Self { role, node: NodeId::from_bytes(rand::rng().random()), name: name.into() }
+    }
+
+    /// Creates a client that has a policy from the start. Both halves of its id are equal, so a member whose trust list
+    /// lacks the policy can tell it from a client without one.
+    #[must_use]
+    pub fn with_policy(name: impl Into<String>) -> Self {
+        let half = u128::from(rand::random::<u64>());
+        Self {
+            role: Role::Client,
+            node: NodeId::from_bytes((half << 64 | half).to_be_bytes()),
+            name: name.into(),
+        }
     }
 
     /// Creates the admin for a command that has opened the CA in the data directory of `member`. Only the CA chooses
@@ -59,6 +71,8 @@ pub struct TokenOrder {
     pub name: Option<String>,
     /// How long the token is valid, at most [`TOKEN_LIFETIME_MAX`].
     pub lifetime: Duration,
+    /// The policy of the client that joins. Without one it has all the rights of its role.
+    pub policy: Option<ClientPolicy>,
 }
 
 /// The default lifetime of a token.
@@ -108,18 +122,21 @@ fn serialize_text<T: std::fmt::Display, S: serde::Serializer>(
 /// The options of a new API key.
 #[derive(Clone, Debug)]
 pub struct ApiKeyOrder {
-    /// The display name. Several keys can share a name, such as a machine's old and new key.
+    /// The display name, which no live key may have.
     pub name: String,
-    /// The models that the key may use, as names or patterns with `*`.
-    pub models: Vec<String>,
-    /// The methods that the key may call: entries of [`API_KEY_METHODS`], or patterns with `*` that match at least one.
-    pub methods: KeyMethods,
+    /// Its rights and limits. The methods are entries of [`API_KEY_METHODS`], or patterns that match at least one.
+    pub policy: ClientPolicy,
     /// How long the key is valid, at most [`API_KEY_LIFETIME_MAX`]. With `None`, it is valid until revoked.
     pub lifetime: Option<Duration>,
-    /// The rate limit, which overrides the gateway's.
-    pub rate: Option<lineside_wire::Rate>,
-    /// The burst size in requests, which overrides the gateway's. Requires `rate`.
-    pub burst: Option<u32>,
+}
+
+/// The options of an API key's rotation.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyRotation {
+    /// How long the present secret stays valid.
+    pub grace: Duration,
+    /// The new lifetime, as in [`ApiKeyOrder`]. `None` keeps the key's expiry.
+    pub lifetime: Option<Option<Duration>>,
 }
 
 /// The methods that an API key can be granted.
@@ -169,27 +186,44 @@ pub enum ApiKeyState {
 }
 
 /// The CA's record of an API key, without the secret.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiKeyRow {
     /// The key's public id.
-    #[serde(serialize_with = "serialize_text")]
     pub id: ApiKeyId,
     /// The display name.
     pub name: String,
-    /// The models that the key may use.
-    pub models: Vec<String>,
-    /// The methods that the key may call.
-    pub methods: KeyMethods,
+    /// Its rights and limits.
+    pub policy: ClientPolicy,
     /// The creation time in seconds since 1970, or `None` if another CA host created the key.
     pub created: Option<u64>,
     /// The expiry time in seconds since 1970, or `None` if the key never expires.
     pub expires: Option<u64>,
-    /// The key's own rate limit in requests per second, if any.
-    pub rate: Option<u32>,
-    /// The key's own burst size in requests, if any.
-    pub burst: Option<u32>,
+    /// When the secret before the last rotation expires, while that is still valid.
+    pub previous_expires: Option<u64>,
     /// The key's state.
     pub state: ApiKeyState,
+}
+
+impl ApiKeyRow {
+    /// Returns the key as JSON output shows it.
+    #[must_use]
+    pub fn describe(&self) -> serde_json::Value {
+        let Self { id, name, policy, created, expires, previous_expires, state } = self;
+        let (rate, burst) = KeyLimit::to_whole(policy.limit);
+        let mut key = serde_json::json!({
+            "id": id.to_string(), "name": name, "created": created, "expires": expires,
+            "previous_expires": previous_expires, "state": state, "rate": rate, "burst": burst,
+        });
+        if let (Some(key), serde_json::Value::Object(policy)) =
+            (key.as_object_mut(), serde_json::json!(policy.describe()))
+        {
+            key.extend(policy);
+        }
+        if *state != ApiKeyState::Live {
+            key["limit"] = serde_json::Value::Null;
+        }
+        key
+    }
 }
 
 /// The CA's record of an issued certificate, which is retained for a limited time after expiry.

@@ -92,7 +92,7 @@ fn document(
         keys: plan.keys.clone(),
         revoked_keys: plan.revoked_keys.clone(),
     };
-    Ok(encode(&list, &plan.key_revisions))
+    Ok(encode(&list, &plan.revisions))
 }
 
 /// Signs a CRL. It takes the number of its trust list, so CRL numbers only increase too.
@@ -166,7 +166,7 @@ pub(super) fn read(
     let keys = ListedKeys {
         live: trust.keys().iter().map(|key| (*key.id, key.clone())).collect(),
         revoked: trust.revoked_keys.clone(),
-        revisions: trust.key_revisions.clone(),
+        revisions: trust.revisions.clone(),
     };
     Ok((RemoteList { published, authorities, nodes, keys }, trust))
 }

@@ -17,8 +17,7 @@ use std::{
 };
 
 use lineside_wire::{
-    ApiKey, ClusterId, KeyRevision, NodeId, RevokedApiKey, Role, SignedTrust, TrustSignature,
-    time::unix_seconds,
+    ApiKey, ClusterId, NodeId, RevokedApiKey, Role, SignedTrust, TrustSignature, time::unix_seconds,
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -31,7 +30,7 @@ pub(super) use tokens::{Certificate, NewToken, TokenRefusal, Used};
 use super::IssuedRow;
 use crate::{
     encoding::{base64, hex},
-    trust::key_limits::{self, KeyRevisions},
+    trust::Revisions,
 };
 
 /// The maximum number of open tokens, which lets a whole cluster join at once.
@@ -74,9 +73,9 @@ pub(super) struct Registry {
     keys: Vec<keys::Entry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     revoked_keys: Vec<keys::RevokedEntry>,
-    /// The revisions of API keys. They are stored only in `trust`.
+    /// The revisions of clients. They are stored only in `trust`.
     #[serde(skip)]
-    key_revisions: KeyRevisions,
+    revisions: Revisions,
     /// How long after its expiry a certificate can be renewed, in seconds. This is a setting, so it is not stored.
     #[serde(skip)]
     renewable_for: u64,
@@ -141,7 +140,7 @@ pub(super) struct Plan {
     pub(super) revoked_nodes: Vec<NodeId>,
     pub(super) keys: Vec<ApiKey>,
     pub(super) revoked_keys: Vec<RevokedApiKey>,
-    pub(super) key_revisions: Vec<KeyRevision>,
+    pub(super) revisions: Revisions,
 }
 
 /// The trust list has reached its limit of revocations.
@@ -182,7 +181,7 @@ impl Registry {
             issued: VecDeque::new(),
             keys: Vec::new(),
             revoked_keys: Vec::new(),
-            key_revisions: KeyRevisions::new(),
+            revisions: Revisions::default(),
             renewable_for: 0,
         }
     }
@@ -197,7 +196,7 @@ impl Registry {
     pub(super) fn from_json(text: &str) -> Result<Self, String> {
         let mut registry: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
         // A damaged list is reported where it is verified.
-        registry.key_revisions = key_limits::revisions_in(&registry.trust.document).unwrap_or_default();
+        registry.revisions = Revisions::read(&registry.trust.document).unwrap_or_default();
         if registry.layout != LAYOUT {
             return Err(format!("its layout {} is not supported", registry.layout));
         }
@@ -302,7 +301,7 @@ impl Registry {
             revoked_nodes: self.revoked_nodes.keys().copied().collect(),
             keys: keys.live.into_values().collect(),
             revoked_keys: keys.revoked.into_values().collect(),
-            key_revisions: keys.revisions.into_values().collect(),
+            revisions: keys.revisions,
         }
     }
 

@@ -29,7 +29,7 @@ fn on_a_full_disk_a_token_stays_open_and_no_certificate_is_told() {
     let home = tempfile::tempdir().unwrap();
     let now = wall_clock();
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
-    let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
+    let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None };
     let token = authority.create_token(&order, now).unwrap();
     let version = authority.disk_version();
 
@@ -91,7 +91,7 @@ fn a_registry_that_is_cut_off_anywhere_has_the_token_or_has_it_not() {
         let now = wall_clock();
         let directory = home.path().join("ca");
         let authority = Authority::create(&directory, "plant 2", now).unwrap();
-        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
+        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None };
         authority.create_token(&order, now).unwrap();
         assert!(cut::during(0, step, || authority.create_token(&order, now)).is_none(), "{step:?}");
         let again = Authority::load(&directory).unwrap();

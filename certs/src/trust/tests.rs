@@ -91,7 +91,7 @@ fn list(number: u64, authorities: Vec<TrustedAuthority>) -> TrustList {
 }
 
 fn sign(list: &TrustList, signers: &[&TestCa]) -> SignedTrust {
-    sign_bytes(encode(list, &[]), signers)
+    sign_bytes(encode(list, &Revisions::default()), signers)
 }
 
 fn sign_bytes(document: Vec<u8>, signers: &[&TestCa]) -> SignedTrust {
@@ -361,7 +361,7 @@ fn what_a_list_must_not_hold_is_named() {
 #[test]
 fn bytes_behind_a_list_and_bytes_without_end_are_refused() {
     let ca = TestCa::new(1);
-    let document = encode(&list(1, vec![ca.entry(1, &[])]), &[]);
+    let document = encode(&list(1, vec![ca.entry(1, &[])]), &Revisions::default());
     let own = |document| damage(Trust::own(&sign_bytes(document, &[&ca])));
     assert!(own([document.clone(), vec![0xc0]].concat()).contains("1 bytes follow"));
     assert!(own(vec![0; DOCUMENT_BYTES_MAX + 1]).contains("longer"));

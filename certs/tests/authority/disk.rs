@@ -68,7 +68,7 @@ fn parts_of_two_authorities_do_not_make_one() {
 }
 
 fn order() -> TokenOrder {
-    TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME }
+    TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None }
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn a_restored_ca_signs_no_list_until_it_resumes_and_then_keeps_later_revocations
     restored.advance(Duration::from_secs(8 * 24 * 3600));
     let (ca, now, newest) = (&restored.authority, restored.now, live.authority.trust().unwrap());
     restored.renew(weld.holder()).unwrap();
-    let token = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
+    let token = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None };
     let errors = [
         ca.revoke(&Revoke::Node(weld.node()), now).err(),
         ca.create_token(&token, now).err(),

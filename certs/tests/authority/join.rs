@@ -193,7 +193,12 @@ fn an_answer_that_was_lost_is_given_again_to_the_same_key_alone() {
 #[test]
 fn tokens_outlive_a_restart_and_their_secret_is_not_on_the_disk() {
     let ca = TestCa::new();
-    let order = TokenOrder { role: Role::Node, name: Some("press".to_owned()), lifetime: TOKEN_LIFETIME };
+    let order = TokenOrder {
+        role: Role::Node,
+        name: Some("press".to_owned()),
+        lifetime: TOKEN_LIFETIME,
+        policy: None,
+    };
     let token = ca.authority.create_token(&order, ca.now).unwrap();
     let reopened = ca.reopened();
     let row = reopened.tokens(ca.now).unwrap().remove(0);
@@ -226,6 +231,7 @@ fn there_are_tokens_that_nobody_makes() {
         role,
         name: name.map(str::to_owned),
         lifetime: Duration::from_secs(seconds),
+        policy: None,
     };
     let make = |order| ca.authority.create_token(&order, ca.now).unwrap_err();
     assert!(matches!(make(order(Role::Admin, None, 60)), AuthorityError::TokenRole(Role::Admin)));

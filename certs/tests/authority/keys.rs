@@ -5,17 +5,20 @@ use std::{fs, time::Duration};
 use lineside_certs::{
     API_KEY_LIFETIME, ApiKeyOrder, ApiKeyState, Authority, AuthorityError, Trust, WholeApiKey,
 };
+use lineside_wire::ClientPolicy;
 
 use super::test_ca::TestCa;
 
 fn order(name: &str) -> ApiKeyOrder {
     ApiKeyOrder {
         name: name.to_owned(),
-        models: vec!["defect*".to_owned()],
-        methods: vec!["infer".to_owned()].into(),
         lifetime: Some(API_KEY_LIFETIME),
-        rate: "5".parse().ok(),
-        burst: None,
+        policy: ClientPolicy {
+            models: vec!["defect*".to_owned()],
+            methods: vec!["infer".to_owned()].into(),
+            limit: "5".parse().ok().map(|rate| lineside_wire::KeyLimit::new(rate, None)),
+            ..ClientPolicy::default()
+        },
     }
 }
 
@@ -39,8 +42,8 @@ fn a_key_is_told_to_every_gateway_without_its_secret_and_gone_when_it_is_taken_b
     assert_eq!(line["trust"], before + 1);
     let known = published_keys(&ca);
     let read: WholeApiKey = key.to_string().parse().unwrap();
-    assert!(known.len() == 1 && read.is(&known[0]) && known[0].may_use("defect-v2"));
-    assert!(!known[0].may_use("weld") && known[0].rate == Some(5));
+    assert!(known.len() == 1 && read.is(&known[0]) && known[0].models == ["defect*"]);
+    assert!(known[0].rate == Some(5));
     let secret = key.to_string().splitn(3, '_').nth(2).unwrap().to_owned();
     assert_eq!(secret.len(), 43, "all of it: base64url may hold the separator");
     for file in ["registry.json", "audit.jsonl"] {
@@ -69,16 +72,14 @@ fn an_order_that_could_do_nothing_is_refused_and_nothing_is_told() {
         other => panic!("{other}"),
     };
     assert!(matches!(with(|order| order.name = "a/b".to_owned()), AuthorityError::InvalidName(_)));
-    assert!(text(|order| order.models.clear()).contains("0 models"));
-    assert!(text(|order| order.models = vec!["*".to_owned(); 17]).contains("17 models"));
-    assert!(text(|order| order.models = vec!["../x".to_owned()]).contains("../x"));
-    assert!(text(|order| order.models = vec!["x".repeat(129)]).contains("pattern"));
-    assert!(text(|order| order.methods = vec!["infr".to_owned()].into()).contains("models.list"));
-    assert!(text(|order| order.methods = vec!["x*".to_owned()].into()).contains("no method"));
+    assert!(text(|order| order.policy.models.clear()).contains("0 models"));
+    assert!(text(|order| order.policy.models = vec!["*".to_owned(); 17]).contains("17 models"));
+    assert!(text(|order| order.policy.models = vec!["../x".to_owned()]).contains("../x"));
+    assert!(text(|order| order.policy.models = vec!["x".repeat(129)]).contains("pattern"));
+    assert!(text(|order| order.policy.methods = vec!["infr".to_owned()].into()).contains("models.list"));
+    assert!(text(|order| order.policy.methods = vec!["x*".to_owned()].into()).contains("no method"));
     assert!(text(|order| order.lifetime = Some(Duration::ZERO)).contains("1 s"));
     assert!(text(|order| order.lifetime = Some(Duration::MAX)).contains("days"));
-    assert!(text(|order| order.burst = Some(0)).contains('0'));
-    assert!(text(|order| (order.rate, order.burst) = (None, Some(3))).contains("requires a rate"));
     assert_eq!((ca.list().number, ca.authority.keys(ca.now).unwrap().len()), (before, 0));
 }
 
@@ -87,7 +88,10 @@ fn a_local_only_key_stays_so_through_another_holder_and_a_rotation() {
     let ca = TestCa::new();
     let elsewhere = ca.copy();
     let local = |methods: usize| ApiKeyOrder {
-        methods: [vec!["infer".to_owned(); methods], vec!["local-only".to_owned()]].concat().into(),
+        policy: ClientPolicy {
+            methods: [vec!["infer".to_owned(); methods], vec!["local-only".to_owned()]].concat().into(),
+            ..order("press-7").policy
+        },
         ..order("press-7")
     };
     for methods in [0, 16] {

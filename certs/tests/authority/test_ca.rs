@@ -66,7 +66,7 @@ impl TestCa {
     }
 
     pub(crate) fn token(&self, role: Role) -> Token {
-        let order = TokenOrder { role, name: None, lifetime: TOKEN_LIFETIME };
+        let order = TokenOrder { role, name: None, lifetime: TOKEN_LIFETIME, policy: None };
         self.authority.create_token(&order, self.now).unwrap()
     }
 

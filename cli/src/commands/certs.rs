@@ -12,6 +12,7 @@ pub(super) mod local_authority;
 mod offline;
 mod passphrase;
 mod pem_file;
+mod policy;
 pub(super) mod revoke;
 mod rotate;
 mod show;
@@ -54,6 +55,10 @@ pub(crate) enum Certs {
     /// List the issued certificates
     #[command(visible_alias = "list")]
     Issued(revoke::IssuedArgs),
+    /// List the clients that have a certificate, with their rights and limits
+    Clients(WithFormat<local_authority::AuthorityArgs>),
+    /// Change the rights and limits of a client that has a certificate; all members follow within seconds
+    Update(WithFormat<policy::UpdateArgs>),
     /// Make another member a CA host, or send it the key after a rotation
     AddHost(WithFormat<hosts::AddHostArgs>),
     /// Let a restored CA sign again although no other member has survived
@@ -84,6 +89,8 @@ impl Certs {
             Self::Install(WithFormat { args, format }) => args.run(format.output),
             Self::Revoke(WithFormat { args, format }) => args.run(format.output),
             Self::Issued(args) => args.run(),
+            Self::Clients(WithFormat { args, format }) => policy::list(args, format.output),
+            Self::Update(WithFormat { args, format }) => args.run(format.output),
             Self::AddHost(WithFormat { args, format }) => args.run(format.output),
             Self::Resume(WithFormat { args, format }) => hosts::resume(args, format.output),
             Self::RotateCa(command) => command.run(),

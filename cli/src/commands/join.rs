@@ -86,7 +86,7 @@ mod tests {
         let now = wall_clock();
         let authority = lineside_certs::Authority::create(&authority.path().join("ca"), "line", now).unwrap();
         let lifetime = lineside_certs::TOKEN_LIFETIME;
-        let order = lineside_certs::TokenOrder { role: Role::Node, name: None, lifetime };
+        let order = lineside_certs::TokenOrder { role: Role::Node, name: None, lifetime, policy: None };
         let token = authority.create_token(&order, now).unwrap().at(vec!["10.0.0.7:7443".to_owned()]);
         let words = |line: String| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         for line in [token.to_string(), format!("lineside up --join {token}")] {

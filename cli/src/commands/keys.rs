@@ -1,27 +1,26 @@
-//! `lineside keys create | list | update | revoke`: API keys, for HTTP clients without a certificate.
+//! `lineside keys create | list | update | rotate | revoke`: API keys, for HTTP clients without a certificate.
 
+mod rotate;
 mod update;
 
-use std::{io::IsTerminal as _, num::NonZeroU32, time::Duration};
+use std::{io::IsTerminal as _, time::Duration};
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use lineside_certs::{
-    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, AccessRole, ApiKeyId, ApiKeyOrder,
-    ApiKeyRow, ApiKeyState, Trust, WholeApiKey,
+    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, AccessRole, ApiKeyId, ApiKeyOrder, ApiKeyRow,
+    ApiKeyState, WholeApiKey,
 };
 use lineside_client::Client;
 use lineside_gateway::KeysMode;
-use lineside_wire::{
-    KeyLimit, KeyMethods, MemberRow, Rate, allows_method, duration, matches_pattern, spelling,
-};
-use serde::Serialize;
-use serde_json::{Value, json};
+use lineside_wire::{ClientPolicy, MemberRow, duration, matches_pattern, spelling};
+use serde_json::json;
 
 use super::{
     certs::local_authority::{AuthorityArgs, LocalAuthority, seconds},
     connect::{ask_from_here, identity_here, members},
     gateway_url,
+    policy::{PolicyArgs, limit_notes},
 };
 use crate::{
     commands::unusable::unusable_authority,
@@ -39,27 +38,27 @@ pub(crate) enum KeysCommand {
     Create(CreateArgs),
     /// List the API keys and their permissions
     List(ListArgs),
-    /// Change an API key's rate limit; its secret stays, and all gateways follow within seconds
+    /// Change an API key's rights and limits; its secret stays, and all gateways follow within seconds
     Update(WithFormat<update::UpdateArgs>),
+    /// Give an API key a new secret and print it once; the old one works for a while
+    Rotate(WithFormat<rotate::RotateArgs>),
     /// Revoke an API key; all gateways reject it within seconds
     Revoke(WithFormat<RevokeArgs>),
 }
 
 /// `lineside keys create`.
 #[derive(Debug, Args)]
+#[command(
+    after_help = "By default a key may use all models, has the gateway's rate, no quota and normal priority."
+)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
     /// The key's name, such as the machine or program that uses it
     #[arg(long)]
     name: String,
-    /// A model that it may use, or a pattern such as 'defect*'; repeatable [default: all]
-    #[arg(long, value_name = "MODEL")]
-    model: Vec<String>,
-    /// A method that it may use, or a pattern such as 'models.*'; repeatable [default: infer, models.list and
-    /// models.get]
-    #[arg(long, value_name = "METHOD", value_parser = known_method)]
-    method: Vec<String>,
+    #[command(flatten)]
+    policy: PolicyArgs,
     /// A predefined set of methods: client runs models, viewer watches stations, operator uses the web UI, engineer
     /// also changes stations [default: client]
     #[arg(long, value_name = "ROLE", value_parser = role, conflicts_with = "method")]
@@ -67,15 +66,6 @@ pub(crate) struct CreateArgs {
     /// When it expires: 12h, 90d or never [default: 365d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires: Option<Lifetime>,
-    /// Requests per second such as 10 or 0.5, or a rate such as 100/min [default: gateway.rate_per_second]
-    #[arg(long, value_name = "RATE")]
-    rate: Option<Rate>,
-    /// Burst size, with --rate [default: one second's worth]
-    #[arg(long, value_name = "N", requires = "rate")]
-    burst: Option<NonZeroU32>,
-    /// Never send this key's requests and jobs to an upstream
-    #[arg(long)]
-    local_only: bool,
     #[command(flatten)]
     format: FormatArgs,
 }
@@ -110,77 +100,48 @@ impl KeysCommand {
             Self::Create(args) => args.run(),
             Self::List(args) => args.run(),
             Self::Update(WithFormat { args, format }) => args.run(format.output),
+            Self::Rotate(WithFormat { args, format }) => args.run(format.output),
             Self::Revoke(WithFormat { args, format }) => args.run(format.output),
         }
     }
 }
 
 /// A newly created key. Not `Debug`, because it contains the secret.
-#[derive(Serialize)]
 struct NewKey {
-    id: String,
     /// The whole key, with the secret.
-    key: String,
+    key: WholeApiKey,
     name: String,
-    models: Vec<String>,
-    methods: Vec<String>,
+    policy: ClientPolicy,
     expires: Option<u64>,
-    local_only: bool,
-    limit: Value,
 }
 
-/// A key in a listing. The local-only marker is moved from its methods to a field.
-#[derive(Serialize)]
-struct ListedKey {
-    #[serde(flatten)]
-    row: ApiKeyRow,
-    local_only: bool,
-    limit: Value,
+/// Reads the CA's keys.
+fn rows(ca: &LocalAuthority, what: &str) -> Result<Vec<ApiKeyRow>, Failure> {
+    ca.authority.keys(ca.now).map_err(|error| unusable_authority(what, &error))
 }
 
-/// The CA's keys, with the trust list that has the exact limits of the live ones.
-struct KeyList {
-    rows: Vec<ApiKeyRow>,
-    trust: Trust,
-}
-
-impl KeyList {
-    fn read(ca: &LocalAuthority, what: &str) -> Result<Self, Failure> {
-        let read =
-            || Ok(Self { rows: ca.authority.keys(ca.now)?, trust: Trust::own(&ca.authority.trust()?)? });
-        read().map_err(|error| unusable_authority(what, &error))
+/// Finds the live key that a command names.
+fn live_key(ca: &LocalAuthority, wanted: &str, what: &str) -> Result<ApiKeyRow, Failure> {
+    let row = select(&rows(ca, what)?, &without_secret(wanted))?.clone();
+    if row.state == ApiKeyState::Expired {
+        return Err(Failure::new(
+            Exit::Failure,
+            what,
+            "it has expired",
+            "`lineside keys create` makes a new one",
+        ));
     }
-
-    fn limit(&self, row: &ApiKeyRow) -> Option<KeyLimit> {
-        let key =
-            self.trust.keys().iter().find(|key| *key.id == row.id.0 && row.state == ApiKeyState::Live)?;
-        self.trust.key_limit(key)
-    }
-}
-
-fn describe_limit(limit: Option<KeyLimit>) -> String {
-    limit.map_or("default".to_owned(), |limit| limit.to_string())
-}
-
-impl ListedKey {
-    fn new(row: &ApiKeyRow, limit: Option<KeyLimit>) -> Self {
-        let mut row = row.clone();
-        Self {
-            local_only: std::mem::take(&mut row.methods.local_only),
-            row,
-            limit: json!(limit.map(KeyLimit::describe)),
-        }
-    }
+    Ok(row)
 }
 
 impl CreateArgs {
     fn run(self) -> Outcome {
-        let (format, limit) = (self.format.output, self.limit());
+        let format = self.format.output;
         let (created, ca) = self.create()?;
-        let printed = match format {
-            Format::Json => output::json(&created),
-            Format::Table => output::data(format_args!("{}\n", created.key)),
-        };
+        let (key, mut described) = (created.key.to_string(), json!(created.policy.describe()));
+        (described["id"], described["key"]) = (created.key.id().to_string().into(), key.clone().into());
+        (described["name"], described["expires"]) = (created.name.clone().into(), created.expires.into());
+        let printed = format.write(format_args!("{key}\n"), &described);
         if let Err(error) = printed {
             return Err(created.revoke_unprinted(&error, &ca));
         }
@@ -188,20 +149,9 @@ impl CreateArgs {
         // A key that goes to a file or a program stays off the screen, and stderr may be a log.
         let is_shown = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
         let ca_pem = identity_here(&ca.config).map(|own| own.identity().trust().authorities_pem());
-        let call = gateway_url::first_call(
-            &url,
-            if is_shown { &created.key } else { "$KEY" },
-            &ca_pem.unwrap_or_default(),
-        );
+        let call =
+            gateway_url::first_call(&url, if is_shown { &key } else { "$KEY" }, &ca_pem.unwrap_or_default());
         output::note(created.instructions(seconds(ca.now), &ca.config.data_dir_flag()));
-        if let Some(limit) = limit {
-            let burst = limit.burst_size();
-            let requests = if burst.get() == 1 { "request" } else { "requests" };
-            output::note(format_args!(
-                "It may send {burst} {requests} at once (--burst), and then {}.",
-                limit.rate
-            ));
-        }
         let with_key = if is_shown { "" } else { ", with the key in the variable KEY" };
         output::note(format_args!("To try it, paste this on the client's machine{with_key}:\n\n{call}"));
         for warning in created.warnings(&ca, members.as_deref()) {
@@ -211,37 +161,19 @@ impl CreateArgs {
         Ok(ca.confirm("no gateway knows the key"))
     }
 
-    fn limit(&self) -> Option<KeyLimit> {
-        self.rate.map(|rate| KeyLimit::new(rate, self.burst))
-    }
-
     fn create(self) -> Result<(NewKey, LocalAuthority), Failure> {
         let what = "cannot create an API key";
-        let limit = self.limit();
-        let or = |given: Vec<String>, default| if given.is_empty() { default } else { given };
-        let methods = or(self.method, self.role.unwrap_or_default().methods());
-        let order = ApiKeyOrder {
-            name: self.name,
-            models: or(self.model, vec!["*".to_owned()]),
-            methods: KeyMethods { patterns: methods.clone(), local_only: self.local_only },
-            lifetime: self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0,
-            rate: self.rate,
-            burst: self.burst.map(NonZeroU32::get),
+        let of_role = ClientPolicy {
+            methods: self.role.unwrap_or_default().methods().into(),
+            ..ClientPolicy::default()
         };
+        let lifetime = self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0;
+        let order = ApiKeyOrder { name: self.name, policy: self.policy.apply(of_role, what)?, lifetime };
         let ca = self.ca.open(what)?;
         let key = ca.authority.create_key(&super::connect::local_user(), &order, ca.now);
         let key = key.map_err(|error| unusable_authority(what, &error))?;
-        let created = NewKey {
-            id: key.id().to_string(),
-            key: key.to_string(),
-            name: order.name,
-            models: order.models,
-            methods,
-            expires: order.lifetime.map(|lifetime| seconds(ca.now + lifetime)),
-            local_only: self.local_only,
-            limit: json!(limit.map(KeyLimit::describe)),
-        };
-        Ok((created, ca))
+        let expires = lifetime.map(|lifetime| seconds(ca.now + lifetime));
+        Ok((NewKey { key, name: order.name, policy: order.policy, expires }, ca))
     }
 }
 
@@ -249,12 +181,10 @@ impl NewKey {
     /// Revokes a key that could not be printed, and returns the failure. It would otherwise stay live for a year by
     /// default, although nobody has it.
     fn revoke_unprinted(&self, error: &anyhow::Error, ca: &LocalAuthority) -> Failure {
-        let id = self.id.parse::<ApiKeyId>().ok();
-        let is_revoked = id.is_some_and(|id| ca.authority.revoke_key(id, ca.now).is_ok());
-        let remedy = if is_revoked {
+        let remedy = if ca.authority.revoke_key(self.key.id(), ca.now).is_ok() {
             "it was revoked, because no one has it: create another one".to_owned()
         } else {
-            format!("no one has it: lineside keys revoke {}{}", self.id, ca.config.data_dir_flag())
+            format!("no one has it: lineside keys revoke {}{}", self.key.id(), ca.config.data_dir_flag())
         };
         Failure::new(
             Exit::Failure,
@@ -278,7 +208,7 @@ impl NewKey {
         let served = members.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
         let routed = ca.config.gateway.routing.routes.iter().map(|route| route.model.as_str());
         let names = Vec::from_iter(served.map(|model| model.name.as_str()).chain(routed));
-        for pattern in self.models.iter().filter(|pattern| *pattern != "*") {
+        for pattern in self.policy.models.iter().filter(|pattern| *pattern != "*") {
             if !names.iter().any(|name| matches_pattern(pattern, name)) {
                 let closest = spelling::closest(pattern, names.iter().copied(), |name| name.len() / 3);
                 let hint = closest.map_or("`lineside models` lists them".to_owned(), |name| {
@@ -292,17 +222,17 @@ impl NewKey {
 
     /// Returns the instructions for the user. `flag` is the `--data-dir` flag that local commands need to find the CA.
     fn instructions(&self, now: u64, flag: &str) -> String {
-        let Self { id, name, models, methods, expires, .. } = self;
+        let (id, Self { name, policy, expires, .. }) = (self.key.id(), self);
         let ends = match expires {
             Some(expires) => format!("until {} ({})", utc(*expires), until(*expires, now)),
             None => "until it is revoked".to_owned(),
         };
-        let local = if self.local_only { "\nIts requests and jobs never go to an upstream." } else { "" };
+        let limits = limit_notes(policy);
         format!(
             "\nThis is the key of {name:?}. It is shown only once; only its hash is stored.\nIt may call {}, \
-             with the models {}, {ends}.{local}\nTo revoke it: lineside keys revoke {id}{flag}",
-            methods.join(", "),
-            models.join(", "),
+             with the models {}, {ends}.{limits}\nTo revoke it: lineside keys revoke {id}{flag}",
+            policy.methods.patterns.join(", "),
+            policy.models.join(", "),
         )
     }
 }
@@ -322,34 +252,42 @@ impl ListArgs {
         let what = "cannot list the API keys";
         let format = self.format.output;
         let ca = self.ca.open(what)?;
-        let list = KeyList::read(&ca, what)?;
-        match format {
-            Format::Json => output::json(
-                &list.rows.iter().map(|row| ListedKey::new(row, list.limit(row))).collect::<Vec<_>>(),
-            )?,
-            Format::Table => output::data(table(&list.rows, |row| list.limit(row), seconds(ca.now)))?,
-        }
+        let rows = rows(&ca, what)?;
+        format.write(table(&rows, seconds(ca.now)), &Vec::from_iter(rows.iter().map(ApiKeyRow::describe)))?;
         Ok(Exit::Ok)
     }
 }
 
-fn table(rows: &[ApiKeyRow], limit_of: impl Fn(&ApiKeyRow) -> Option<KeyLimit>, now: u64) -> Table {
-    let mut table =
-        Table::new(["ID", "NAME", "MODELS", "METHODS", "EXPIRES", "STATE", "LOCAL-ONLY", "LIMIT"]);
-    for ListedKey { row, local_only, .. } in rows.iter().map(|row| ListedKey::new(row, None)) {
+fn table(rows: &[ApiKeyRow], now: u64) -> Table {
+    let mut table = Table::new([
+        "ID",
+        "NAME",
+        "MODELS",
+        "METHODS",
+        "EXPIRES",
+        "STATE",
+        "LOCAL-ONLY",
+        "LIMIT",
+        "QUOTA",
+        "PRIORITY",
+    ]);
+    for row @ ApiKeyRow { policy, .. } in rows {
+        let if_live = |text: String| if row.state == ApiKeyState::Live { text } else { String::new() };
+        let old_secret = row.previous_expires.map(|end| format!(", old secret {}", until(end, now)));
         table.row([
             row.id.to_string(),
             row.name.clone(),
-            row.models.join(","),
-            Vec::from_iter(row.methods.entries()).join(","),
-            match (row.state, row.expires) {
-                (ApiKeyState::Live, Some(expires)) => until(expires, now),
-                (ApiKeyState::Live, None) => "never".to_owned(),
-                (ApiKeyState::Expired | ApiKeyState::Revoked, _) => String::new(),
-            },
+            policy.models.join(","),
+            policy.methods.patterns.join(","),
+            if_live(
+                row.expires.map_or("never".to_owned(), |end| until(end, now))
+                    + &old_secret.unwrap_or_default(),
+            ),
             state(row.state).to_owned(),
-            if local_only { "yes" } else { "no" }.to_owned(),
-            if row.state == ApiKeyState::Live { describe_limit(limit_of(&row)) } else { String::new() },
+            if policy.methods.local_only { "yes" } else { "no" }.to_owned(),
+            if_live(policy.limit_text()),
+            if_live(policy.quota_text()),
+            if_live(policy.priority.to_string()),
         ]);
     }
     table
@@ -366,7 +304,7 @@ const fn state(state: ApiKeyState) -> &'static str {
 impl RevokeArgs {
     fn run(self, format: Format) -> Outcome {
         let (row, ca) = self.revoke()?;
-        format.write(format_args!("revoked {} ({})\n", row.id, row.name), &ListedKey::new(&row, None))?;
+        format.write(format_args!("revoked {} ({})\n", row.id, row.name), &row.describe())?;
         let exit = ca.confirm("gateways accept the key");
         if exit == Exit::Ok && ca.is_published() {
             output::note(
@@ -406,6 +344,10 @@ fn without_secret(text: &str) -> String {
 fn select<'a>(rows: &'a [ApiKeyRow], wanted: &str) -> Result<&'a ApiKeyRow, Failure> {
     let unrevoked = || rows.iter().filter(|row| row.state != ApiKeyState::Revoked);
     let mut found: Vec<_> = unrevoked().filter(|row| row.name == wanted).collect();
+    // An expired key leaves its name to a new one.
+    if found.iter().any(|row| row.state == ApiKeyState::Live) {
+        found.retain(|row| row.state == ApiKeyState::Live);
+    }
     if found.is_empty() && !wanted.is_empty() {
         found = unrevoked().filter(|row| row.id.to_string().starts_with(wanted)).collect();
     }
@@ -428,19 +370,6 @@ fn select<'a>(rows: &'a [ApiKeyRow], wanted: &str) -> Result<&'a ApiKeyRow, Fail
                 "name one by its id or id prefix",
             ))
         }
-    }
-}
-
-/// Accepts the name of an existing method, or a pattern that matches one.
-fn known_method(text: &str) -> anyhow::Result<String> {
-    if API_KEY_METHODS.iter().any(|method| allows_method(text, method)) {
-        return Ok(text.to_owned());
-    }
-    let nearest = spelling::closest(text, API_KEY_METHODS.iter().copied(), |method| method.len() / 2);
-    let all = API_KEY_METHODS.join(", ");
-    match nearest {
-        Some(nearest) => Err(anyhow!("did you mean {nearest}? There are {all}, and patterns with *")),
-        None => Err(anyhow!("there are {all}, and patterns with *")),
     }
 }
 
@@ -470,19 +399,21 @@ fn lifetime(text: &str) -> anyhow::Result<Lifetime> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::certs::tests::TestMachine;
+    use crate::commands::{certs::tests::TestMachine, policy::known_method};
 
     fn row(id: u8, name: &str, state: ApiKeyState) -> ApiKeyRow {
         ApiKeyRow {
             id: ApiKeyId([id; 8]),
             name: name.to_owned(),
-            models: vec!["*".to_owned()],
-            methods: vec!["infer".to_owned()].into(),
             created: Some(10),
             expires: Some(100 + 90 * DAY.as_secs()),
-            rate: None,
-            burst: None,
             state,
+            previous_expires: None,
+            policy: ClientPolicy {
+                models: vec!["*".to_owned()],
+                methods: vec!["infer".to_owned()].into(),
+                ..ClientPolicy::default()
+            },
         }
     }
 
@@ -490,39 +421,46 @@ mod tests {
         CreateArgs {
             ca: machine.ca(),
             name: name.to_owned(),
-            model: Vec::new(),
-            method: Vec::new(),
+            policy: PolicyArgs::default(),
             role: None,
             expires: None,
-            rate: None,
-            burst: None,
-            local_only: false,
             format: FormatArgs { output: Format::Table },
         }
+    }
+
+    fn with_flags(args: CreateArgs, flags: &[&str]) -> CreateArgs {
+        let matches =
+            PolicyArgs::augment_args(clap::Command::new("").no_binary_name(true)).get_matches_from(flags);
+        CreateArgs { policy: clap::FromArgMatches::from_arg_matches(&matches).unwrap(), ..args }
     }
 
     #[test]
     fn a_key_is_shown_once_and_may_run_models_for_a_year() {
         let machine = TestMachine::founded("press");
         let (created, ca) = create_args(&machine, "press-7").create().unwrap();
-        assert!(created.key.starts_with("lsk_") && created.key.contains(&created.id));
+        assert!(created.key.to_string().starts_with("lsk_"));
         let message = created.instructions(seconds(ca.now), " --data-dir /line");
-        assert!(!message.contains(&created.key), "the secret is told twice");
+        assert!(!message.contains(&created.key.to_string()), "the secret is told twice");
         assert!(
             message.contains("It may call infer, models.list, models.get, with the models *, until 20"),
             "{message}"
         );
         assert!(message.contains("(365d)"), "{message}");
-        assert!(message.ends_with(&format!("keys revoke {} --data-dir /line", created.id)), "{message}");
+        assert!(
+            message.ends_with(&format!("keys revoke {} --data-dir /line", created.key.id())),
+            "{message}"
+        );
         let rows = ca.authority.keys(ca.now).unwrap();
-        let text = table(&rows, |_| None, seconds(ca.now)).to_string();
-        assert!(text.contains(&created.id) && text.contains("press-7") && text.contains("live"), "{text}");
-        assert!(!serde_json::to_string(&rows).unwrap().contains("hash"));
+        let text = table(&rows, seconds(ca.now)).to_string();
+        assert!(
+            text.contains(&created.key.id().to_string()) && text.contains("press-7") && text.contains("live"),
+            "{text}"
+        );
+        assert!(!rows[0].describe().to_string().contains("hash"));
 
         let never = CreateArgs {
-            model: vec!["defect*".to_owned()],
             expires: Some(Lifetime(None)),
-            ..create_args(&machine, "weld")
+            ..with_flags(create_args(&machine, "weld"), &["--model", "defect*"])
         };
         let (never, ca) = never.create().unwrap();
         let message = never.instructions(seconds(ca.now), "");
@@ -533,18 +471,17 @@ mod tests {
     fn a_local_only_key_is_listed_as_such_beside_its_methods() {
         let machine = TestMachine::founded("press");
         create_args(&machine, "weld").create().unwrap();
-        let (created, ca) =
-            CreateArgs { local_only: true, ..create_args(&machine, "press-7") }.create().unwrap();
+        let (created, ca) = with_flags(create_args(&machine, "press-7"), &["--local-only"]).create().unwrap();
         assert!(created.instructions(seconds(ca.now), "").contains("never go to an upstream"));
         let rows = ca.authority.keys(ca.now).unwrap();
-        let listed = |at: usize| serde_json::to_value(ListedKey::new(&rows[at], None)).unwrap();
+        let listed = |at: usize| rows[at].describe();
         for (json, local_only) in
-            [(serde_json::to_value(&created).unwrap(), true), (listed(0), true), (listed(1), false)]
+            [(json!(created.policy.describe()), true), (listed(0), true), (listed(1), false)]
         {
             assert_eq!(json["local_only"], local_only);
             assert_eq!(json["methods"], serde_json::json!(["infer", "models.list", "models.get"]));
         }
-        let text = table(&rows, |_| None, seconds(ca.now)).to_string();
+        let text = table(&rows, seconds(ca.now)).to_string();
         assert!(text.lines().any(|line| line.contains("press-7") && line.contains(" yes ")), "{text}");
     }
 
@@ -556,12 +493,11 @@ mod tests {
         let revoke = |what: &str| {
             RevokeArgs { what: what.to_owned(), ca: machine.ca() }.revoke().map(|(row, _)| row.id.to_string())
         };
-        assert_eq!(revoke("weld").unwrap(), two.id);
+        assert_eq!(revoke("weld").unwrap(), two.key.id().to_string());
         assert!(revoke("weld").unwrap_err().text().contains("keys list"));
-        assert_eq!(revoke(&one.key).unwrap(), one.id);
+        assert_eq!(revoke(&one.key.to_string()).unwrap(), one.key.id().to_string());
         let (_, _) = create_args(&machine, "press-7").create().unwrap();
-        let (_, _) = create_args(&machine, "press-7").create().unwrap();
-        assert!(revoke("press-7").unwrap_err().text().contains("matches 2 API keys"));
+        assert!(create_args(&machine, "press-7").create().err().unwrap().text().contains("keys rotate"));
     }
 
     #[test]
@@ -570,7 +506,7 @@ mod tests {
         let (created, ca) = create_args(&machine, "press-7").create().unwrap();
         let message = created.revoke_unprinted(&anyhow::anyhow!("no space left"), &ca).text();
         assert!(message.contains("no space left") && message.contains("was revoked"), "{message}");
-        assert!(!message.contains(&created.key));
+        assert!(!message.contains(&created.key.to_string()));
         let rows = ca.authority.keys(ca.now).unwrap();
         assert_eq!(rows.iter().map(|row| row.state).collect::<Vec<_>>(), [ApiKeyState::Revoked]);
     }
@@ -589,7 +525,7 @@ mod tests {
         for nothing in ["", "1b", "ff"] {
             assert!(select(&rows, nothing).is_err(), "{nothing}");
         }
-        let text = table(&rows, |_| None, 100).to_string();
+        let text = table(&rows, 100).to_string();
         assert!(text.contains("90d") && text.contains("revoked") && text.contains("expired"), "{text}");
         let truncated = "lsk_1a1a1a1a1a1a1a1a_BwcH";
         assert_eq!(
@@ -611,8 +547,7 @@ mod tests {
         let wrong = ["0d", "4000d", "99999999999999999999d", "-1d", "90", "soon", "d", ""];
         assert!(wrong.iter().all(|text| lifetime(text).is_err()));
         let machine = TestMachine::founded("press");
-        let result =
-            CreateArgs { model: vec!["../x".to_owned()], ..create_args(&machine, "press-7") }.create();
+        let result = with_flags(create_args(&machine, "press-7"), &["--model", "../x"]).create();
         assert!(result.err().unwrap().text().contains("../x"));
         let elsewhere = TestMachine::empty("weld");
         assert!(create_args(&elsewhere, "press-7").create().err().unwrap().text().contains("on a CA host"));

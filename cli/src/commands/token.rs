@@ -8,12 +8,13 @@ use std::{
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use lineside_certs::{TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, Token, TokenOrder, TokenRow, TokenState};
-use lineside_wire::{Role, duration};
+use lineside_wire::{ClientPolicy, Role, duration};
 use serde::Serialize;
 
 use super::{
     certs::local_authority::{AuthorityArgs, LocalAuthority, seconds},
     connect::running_here,
+    policy::{PolicyArgs, limit_notes},
 };
 use crate::{
     commands::unusable::unusable_authority,
@@ -55,6 +56,8 @@ pub(crate) struct CreateArgs {
     address: Vec<String>,
     #[command(flatten)]
     format: FormatArgs,
+    #[command(flatten, next_help_heading = "With --role client")]
+    policy: PolicyArgs,
 }
 
 /// `lineside token list`.
@@ -97,6 +100,8 @@ struct NewToken {
     role: Role,
     name: Option<String>,
     addresses: Vec<String>,
+    #[serde(skip)]
+    policy: Option<ClientPolicy>,
 }
 
 impl CreateArgs {
@@ -123,7 +128,10 @@ impl CreateArgs {
         let ca = self.ca.open(what)?;
         let addresses = addresses(self.address, &ca)?;
         let lifetime = self.ttl.unwrap_or(TOKEN_LIFETIME);
-        let order = TokenOrder { role: self.role, name: self.name.clone(), lifetime };
+        let policy = (!self.policy.is_empty())
+            .then(|| self.policy.apply(ClientPolicy::default(), what))
+            .transpose()?;
+        let order = TokenOrder { role: self.role, name: self.name.clone(), lifetime, policy };
         let token = ca.authority.create_token(&order, ca.now);
         let token = token.map_err(|error| unusable_authority(what, &error))?.at(addresses);
         let created = NewToken {
@@ -134,6 +142,7 @@ impl CreateArgs {
             role: self.role,
             name: self.name,
             addresses: token.addresses().to_vec(),
+            policy: order.policy,
         };
         Ok((created, ca))
     }
@@ -151,6 +160,13 @@ impl NewToken {
             until(self.expires, now),
             self.id,
         );
+        if let Some(policy) = &self.policy {
+            text.push_str(&format!(
+                "\n\nThe client may use the models {}.{}",
+                policy.models.join(", "),
+                limit_notes(policy)
+            ));
+        }
         if self.addresses.iter().all(|address| is_loopback(address)) {
             text.push_str(
                 "\n\nwarning: no other machine reaches the address in it; name one that they reach with --address",
@@ -332,6 +348,7 @@ mod tests {
 
     fn create_args(machine: &TestMachine, role: Role) -> CreateArgs {
         CreateArgs {
+            policy: PolicyArgs::default(),
             ca: machine.ca(),
             role,
             name: Some("weld".to_owned()),

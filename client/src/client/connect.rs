@@ -1,7 +1,7 @@
 //! Bootstraps the member list from seed addresses, and keeps it fresh.
 //!
 //! A client takes no part in gossip. It fetches the list from the first seed that responds, and then polls any member
-//! for it. If no member responds, it returns to the seeds.
+//! for it. If no member responds, it returns to the seeds, and then asks the network by mDNS.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,12 +15,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use lineside_balancer::{Balancer, Balancing, Budget, Candidate, Pool};
 use lineside_certs::{Credentials, IdentityError, PeerIdentity, Refusal};
+use lineside_mdns::MdnsConfig;
 use lineside_mesh::{
     BindError, Destination, DialError, Incoming, Mesh, MeshConfig, Met, Presence, Refuser, Served, Service,
 };
 use lineside_wire::{
     ClusterId, Empty, Fault, FaultCode, Greeting, MemberRow, MemberState, MembersResult, NodeId,
-    PROTOCOL_VERSION, method,
+    PROTOCOL_VERSION, Role, method,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -79,6 +80,33 @@ pub enum ConnectError {
         /// Why the query failed.
         error: AskError,
     },
+}
+
+impl ConnectError {
+    /// Whether the members may be at other addresses. One that has rejected the certificate would do so anywhere.
+    pub(super) fn may_have_moved(&self) -> bool {
+        match self {
+            Self::NoMember { tries, .. } => {
+                !tries.iter().any(|error| matches!(error, DialError::Refused { by: Refuser::Peer, .. }))
+            }
+            Self::Identity(error) => matches!(error, IdentityError::Expired { .. }),
+            Self::Bind(_) | Self::Address(_) | Self::NoAddress | Self::Members { .. } => false,
+        }
+    }
+}
+
+/// Returns the addresses at which mDNS announces members, other than the `seeds`.
+///
+/// Only for a client: a command with a member's or an admin's identity means the member that it names. If all seeds are
+/// on loopback, so is the cluster, and no query leaves the machine.
+pub(super) async fn find_others(credentials: &Credentials, seeds: &[SocketAddr]) -> Vec<SocketAddr> {
+    let identity = credentials.identity();
+    if identity.role() != Role::Client {
+        return Vec::new();
+    }
+    let config = MdnsConfig { loopback: seeds.iter().all(|seed| seed.ip().is_loopback()) };
+    let found = lineside_mdns::find(config, identity.cluster(), identity.node()).await;
+    distinct_addresses(found.into_iter().filter(|address| !seeds.contains(address)))
 }
 
 /// Describes the failed dials. Rejected certificates come first, because they need an operator's action. Each such
@@ -171,7 +199,7 @@ impl Shared {
         let pool = Pool::new(mesh, Arc::new(balancer), Arc::new(Budget::new(now)));
         let roster = ArcSwap::from_pointee(Roster::empty(cluster, identity.node()));
         let shared = Arc::new(Self { pool, roster, stale, updated, seeds, peers });
-        let result = shared.bootstrap(cluster).await;
+        let result = shared.bootstrap(&shared.seeds).await;
         if result.is_err() {
             shared.pool.transport().shutdown().await;
         }
@@ -180,8 +208,8 @@ impl Shared {
 
     /// Fetches the member list from the first seed that responds. Dials are staggered as in Happy Eyeballs (RFC 8305):
     /// a dead seed costs one delay, and a healthy one spares the others a handshake.
-    async fn bootstrap(&self, cluster: ClusterId) -> Result<(), ConnectError> {
-        let attempts = (0..).zip(&self.seeds).map(|(index, &address)| async move {
+    async fn bootstrap(&self, seeds: &[SocketAddr]) -> Result<(), ConnectError> {
+        let attempts = (0..).zip(seeds).map(|(index, &address)| async move {
             sleep(SEED_DELAY * index).await;
             let peer = self.pool.transport().greet(address, None).await.map_err(SeedFailure::Dial)?;
             self.fetch_members(&peer).await.map_err(|error| SeedFailure::Members { address, error })
@@ -199,28 +227,40 @@ impl Shared {
             }
         }
         // A seed that completed the handshake got furthest, so its error is the most informative.
-        Err(query_error.unwrap_or(ConnectError::NoMember { cluster, tries: dial_errors }))
+        Err(query_error.unwrap_or(ConnectError::NoMember { cluster: self.peers.cluster, tries: dial_errors }))
     }
 
     /// Fetches the member list from a peer that has completed the handshake, and applies it.
     async fn fetch_members(&self, peer: &Met) -> Result<(), AskError> {
         let to = Destination { node: peer.identity.node, address: peer.address };
         let deadline = Instant::now() + QUERY_TIMEOUT;
-        let list = self.pool.ask_at(to, method::CLUSTER_MEMBERS, &Empty {}, deadline).await?;
-        self.update(list);
-        Ok(())
+        loop {
+            match self.pool.ask_at(to, method::CLUSTER_MEMBERS, &Empty {}, deadline).await {
+                // Right after a join, the member may lack this client's policy for a moment.
+                Err(AskError::Refused { fault, .. })
+                    if fault.code == FaultCode::Unreachable
+                        && Instant::now() + REFRESH_INTERVAL_MIN < deadline =>
+                {
+                    sleep(REFRESH_INTERVAL_MIN).await;
+                }
+                outcome => return outcome.map(|list| self.update(list)),
+            }
+        }
     }
 
     /// Refreshes the member list periodically and after failures, until the task is aborted.
-    pub(super) async fn refresh_members(self: Arc<Self>) {
+    pub(super) async fn refresh_members(self: Arc<Self>, credentials: Credentials) {
         loop {
             let _stale_or_due = timeout(REFRESH_INTERVAL, self.stale.notified()).await;
             match self.pool.ask(method::CLUSTER_MEMBERS, &Empty {}, QUERY_TIMEOUT).await {
                 Ok(list) => self.update(list),
                 Err(error) => {
                     debug!(%error, "cannot refresh the member list; trying the seeds");
-                    if let Err(error) = self.bootstrap(self.peers.cluster).await {
-                        debug!(%error, "no seed responded; keeping the member list");
+                    if self.bootstrap(&self.seeds).await.is_err()
+                        && let Err(error) =
+                            self.bootstrap(&find_others(&credentials, &self.seeds).await).await
+                    {
+                        debug!(%error, "no member responded; keeping the member list");
                     }
                 }
             }

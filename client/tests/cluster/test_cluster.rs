@@ -86,7 +86,7 @@ impl TestCluster {
 
     /// A token for one program, which names where these members are.
     pub(crate) fn token(&self, role: Role, at: &[&Member]) -> Token {
-        let order = TokenOrder { role, name: None, lifetime: TOKEN_LIFETIME };
+        let order = TokenOrder { role, name: None, lifetime: TOKEN_LIFETIME, policy: None };
         let addresses = at.iter().map(|member| member.address.to_string()).collect();
         self.authority.create_token(&order, wall_clock()).unwrap().at(addresses)
     }

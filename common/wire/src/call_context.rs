@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::{CallPriority, Priority};
+
 /// Metadata that accompanies every request: timeout, attempt number, trace context and routing hints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
@@ -19,6 +21,9 @@ pub struct CallContext {
     /// The priority, where 1 is the highest. The default, 0, selects the model's default priority.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub priority: u8,
+    /// The priority of a gateway's client, which comes before `priority`. A node accepts it only from a member.
+    #[serde(default, skip_serializing_if = "Priority::is_normal")]
+    pub client_priority: Priority,
     /// Calls with the same idempotency key may be deduplicated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
@@ -51,6 +56,13 @@ impl CallContext {
     #[must_use]
     pub fn is_line(&self) -> bool {
         self.mark == Some(CallMark::Line)
+    }
+
+    /// Returns both priorities of the call.
+    #[inline]
+    #[must_use]
+    pub const fn priorities(&self) -> CallPriority {
+        CallPriority { client: self.client_priority, requested: self.priority }
     }
 
     /// Whether no field is set, so that the context can be omitted from the request.

@@ -6,6 +6,8 @@ pub const GATEWAY_WATCH: &str = "gateway.watch";
 pub const REQUESTS_LIST: &str = "requests.list";
 /// Returns the image and the response of a recent request, if the gateway retains them.
 pub const REQUESTS_GET: &str = "requests.get";
+/// Returns what clients have used, at all gateways.
+pub const USAGE_QUERY: &str = "usage.query";
 /// Creates the command line with which one machine joins the cluster.
 pub const TOKENS_CREATE: &str = "tokens.create";
 /// Runs a model on an image, a text or a table.

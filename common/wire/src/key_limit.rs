@@ -1,6 +1,6 @@
 //! The rate limit of an API key, and the revisions by which it changes.
 
-use std::{cmp::Ordering, fmt, num::NonZeroU32, str::FromStr, time::Duration};
+use std::{fmt, num::NonZeroU32, str::FromStr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
@@ -18,7 +18,7 @@ const UNITS: [(u32, &[&str]); 4] = [
 /// A number of requests per number of seconds, at least one a day. Written `10`, `0.5` or `100/min`.
 ///
 /// A rate is printed in the unit that it was written in, so `60/min` and `1/s` are not equal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "(u32, u32)", into = "(u32, u32)")]
 pub struct Rate {
     requests: NonZeroU32,
@@ -35,7 +35,7 @@ pub struct Rate {
 pub struct InvalidRate;
 
 /// An API key's own rate limit, which replaces the gateway's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KeyLimit {
     /// The sustained rate.
@@ -48,8 +48,7 @@ pub struct KeyLimit {
 /// The limit of a key that was updated, or whose rate [`ApiKey::rate`](crate::ApiKey::rate) cannot hold.
 ///
 /// Of two revisions of one key, the greater wins. All fields are compared, so that every CA host breaks a tie alike.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyRevision {
     /// The key's public id.
     pub id: ByteArray<8>,
@@ -182,55 +181,11 @@ impl KeyLimit {
             burst: self.burst_size(),
         }
     }
-
-    /// Applies an update to `current`. The outer `None` keeps a field, and `Some(None)` restores its default.
-    ///
-    /// # Errors
-    /// The update changes nothing, or sets a burst without a rate.
-    pub fn updated(
-        current: Option<Self>,
-        rate: Option<Option<Rate>>,
-        burst: Option<Option<NonZeroU32>>,
-    ) -> Result<Option<Self>, &'static str> {
-        if rate.is_none() && burst.is_none() {
-            return Err("give a rate, a burst or both");
-        }
-        match (rate.unwrap_or(current.map(|limit| limit.rate)), burst) {
-            (None, Some(Some(_))) => Err("a burst requires a rate of the key's own"),
-            (None, _) => Ok(None),
-            (Some(rate), _) => Ok(Some(Self::new(rate, burst.unwrap_or(current.and_then(|it| it.burst))))),
-        }
-    }
 }
 
 impl fmt::Display for KeyLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}, burst {}", self.rate, self.burst_size())
-    }
-}
-
-impl KeyRevision {
-    /// Returns the revision after `previous`. `now` is in seconds since 1970.
-    ///
-    /// With a plain counter, an update at a restored CA would lose to the older ones that its backup lacks.
-    #[must_use]
-    pub fn next(id: [u8; 8], previous: Option<&Self>, limit: Option<KeyLimit>, now: u64) -> Self {
-        let revision = previous.map_or(now, |previous| previous.revision.saturating_add(1).max(now));
-        Self { id: ByteArray::new(id), revision, limit }
-    }
-}
-
-impl Ord for KeyRevision {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let limit = |limit: KeyLimit| (limit.rate.requests, limit.rate.seconds, limit.burst);
-        let fields = |it: &Self| (it.id, it.revision, it.limit.map(limit));
-        fields(self).cmp(&fields(other))
-    }
-}
-
-impl PartialOrd for KeyRevision {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
     }
 }
 
@@ -264,18 +219,6 @@ mod tests {
         for text in wrong.into_iter().chain(["0.9/day", "4294967296", "0.00000000001", "1/ms"]) {
             assert_eq!(text.parse::<Rate>(), Err(InvalidRate), "{text}");
         }
-    }
-
-    #[test]
-    fn an_update_keeps_what_it_does_not_name() {
-        let (five, slow) = (NonZeroU32::new(5), rate("30/min"));
-        let current = Some(KeyLimit::new(rate("10"), five));
-        assert_eq!(KeyLimit::updated(current, Some(Some(slow)), None), Ok(Some(KeyLimit::new(slow, five))));
-        assert_eq!(KeyLimit::updated(current, None, Some(None)), Ok(Some(KeyLimit::new(rate("10"), None))));
-        assert_eq!(KeyLimit::updated(current, Some(None), None), Ok(None));
-        assert!(KeyLimit::updated(current, Some(None), Some(five)).is_err());
-        assert!(KeyLimit::updated(None, None, Some(five)).is_err());
-        assert!(KeyLimit::updated(current, None, None).is_err());
     }
 
     proptest! {

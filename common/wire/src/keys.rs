@@ -48,7 +48,7 @@ pub const API_KEY_PUSH: &str = "repository.push";
 const LOCAL_ONLY: &str = "local-only";
 
 /// What an API key may call. Trust lists and the CA's registry have it as one list of strings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
 pub struct KeyMethods {
     /// Names such as `infer`, or patterns with `*`.
@@ -128,12 +128,6 @@ impl ApiKey {
     #[must_use]
     pub fn is_over(&self, now: u64) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
-    }
-
-    /// Whether the key may use `model`.
-    #[must_use]
-    pub fn may_use(&self, model: &str) -> bool {
-        self.models.iter().any(|pattern| matches_pattern(pattern, model))
     }
 }
 

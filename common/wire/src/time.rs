@@ -17,6 +17,15 @@ pub fn parse(text: &str) -> Option<u64> {
     u64::try_from(at.unix_timestamp_nanos().div_euclid(1_000_000)).ok()
 }
 
+/// Returns the days of the month that has `day`. Days count from 1970, in UTC.
+#[must_use]
+pub fn month_of(day: u64) -> std::ops::Range<u64> {
+    let seconds = day.saturating_mul(86_400).try_into().unwrap_or(i64::MAX);
+    let date = UtcDateTime::from_unix_timestamp(seconds).unwrap_or(UtcDateTime::MAX);
+    let first = day - u64::from(date.day() - 1);
+    first..first + u64::from(date.month().length(date.year()))
+}
+
 /// Returns the system time, for I/O drivers. Decision logic takes the time as an argument, so that tests can control
 /// it.
 #[must_use]

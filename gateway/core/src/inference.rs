@@ -1,7 +1,7 @@
 //! The inference service: the one way from a protocol to a model.
 //!
 //! ```text
-//! protocol ─► Envelope + request ─► permission ─► model ─► rate limit ─► permit ─► deadline ─► Cluster ─► route
+//! protocol ─► Envelope + request ─► permission ─► model ─► rate limit ─► permit ─► quota ─► Cluster ─► route
 //! ```
 //!
 //! A protocol decodes its request, names the caller, and encodes what comes back. Everything between happens here, in one
@@ -13,6 +13,7 @@ mod envelope;
 mod fields;
 mod generation;
 mod images;
+mod meter;
 mod observed;
 mod options;
 mod overdue;
@@ -81,6 +82,7 @@ impl TensorRequest {
 /// A call that is charged to its rate limits, and counts as in flight until it is dropped.
 struct Admitted {
     call: InferCall,
+    items: u32,
     _permit: Option<Permit>,
 }
 
@@ -157,7 +159,7 @@ impl<'a> Inference<'a> {
         self.charge(model, items)?;
         let enter = || self.shared().capacity.enter_for(self.caller.charged, || self.live(model));
         let permit = self.envelope.due.permit.then(enter).transpose()?;
-        Ok(Admitted { call: self.cluster_call(request), _permit: permit })
+        Ok(Admitted { call: self.cluster_call(request), items, _permit: permit })
     }
 
     fn authorize(&self, model: Option<&str>) -> Result<(), Fault> {
@@ -185,6 +187,7 @@ impl<'a> Inference<'a> {
         let mut context = std::mem::take(&mut self.envelope.context);
         // One mark would send the call from the node back to a gateway, and the other would give it line priority.
         context.mark = None;
+        context.client_priority = self.caller.policy(|policy| policy.priority).unwrap_or_default();
         let affinity = affinity.or(context.affinity);
         context.affinity = self.gateway.shared.auth.affinity(self.caller, affinity);
         context
@@ -239,9 +242,15 @@ impl<'a> Inference<'a> {
     }
 
     /// Calls the cluster and the model's route, and counts and reports the outcome.
-    async fn call(&self, Admitted { call, .. }: &mut Admitted) -> Result<Inferred, InferenceError> {
+    async fn call(&self, Admitted { call, items, .. }: &mut Admitted) -> Result<Inferred, InferenceError> {
         let shared = self.shared();
         let part = observe::take_part(&mut call.params.parameters)?;
+        // Parts are never charged.
+        let mut reservation = if !call.params.line && meter::has_quota(self.caller) {
+            Some(Box::pin(meter::reserve(shared, self.caller, 1)).await?)
+        } else {
+            None
+        };
         let begun = Instant::now();
         let _pending = shared.metrics.pending(&call.params.model);
         let route = shared.routing.route(call.params.model.as_str());
@@ -273,8 +282,14 @@ impl<'a> Inference<'a> {
         match &mut outcome {
             Ok(Inferred { reply, .. }) => {
                 shared.metrics.inferred(Some(model), Outcome::Answered(&reply.report, begun.elapsed()));
+                let used = meter::of_call(call, *items, reply);
+                reservation.iter_mut().for_each(|reservation| reservation.settle(used.into()));
+                shared.usage.count(self.caller, model.as_str(), used);
             }
             Err(error) => {
+                reservation
+                    .iter_mut()
+                    .for_each(|reservation| reservation.settle(meter::of_failure(&error.fault)));
                 name_timeout(&mut error.fault, self.envelope.requester.timeout_setting());
                 error.count(shared, model, route.is_some());
             }

@@ -24,6 +24,7 @@
 //! - Who calls, and what it may do: `admission/auth.rs`.
 //! - Who needs no key, and who owns what is stored: `admission/auth/keyless.rs`, `admission/auth/owner.rs`.
 //! - Rate limits, and their exchange between gateways: `admission/limit.rs`, `admission/limit/exchange.rs`.
+//! - Quotas, and who has used what: `admission/quota.rs`, `inference/meter.rs`, `usage.rs`.
 //! - Everything between a protocol and the cluster: `inference.rs`.
 //! - A large request in chunks: `chunks.rs`; which models allow it, `node/src/opening/chunks.rs`.
 //! - Stored responses: whose they are, and which is evicted: `turns.rs`.
@@ -56,6 +57,7 @@ pub mod routing;
 pub mod telemetry;
 pub mod transport;
 pub mod turns;
+pub mod usage;
 pub mod worker_pool;
 
 pub use lineside_gateway_upstream as upstream;

@@ -145,7 +145,12 @@ impl<'a> RequestContext<'a> {
         let (traceparent, affinity) =
             (headers::traceparent(&self.head.headers), headers::affinity(&self.head.headers)?);
         Ok(Envelope {
-            context: CallContext { traceparent, affinity, ..CallContext::default() },
+            context: CallContext {
+                traceparent,
+                affinity,
+                priority: headers::priority(&self.head.headers),
+                ..CallContext::default()
+            },
             requester: self.requester(),
             due: Due { model: !self.is_model_paid, ..Due::USUAL },
             is_local_only: self.state.is_local_only,

@@ -23,6 +23,7 @@ use crate::{
         recent::{ClientIds, RequestKind, RequestOutcome, RequestRecord, SLOW_MIN},
         trace::RequestSpan,
     },
+    usage::Counts,
 };
 
 /// One inference, from its arrival to its response. Nothing is recorded if it is dropped before it ends.
@@ -96,6 +97,7 @@ impl LoggedRequest {
 
     /// Counts the response for its model.
     pub fn count(&self, shared: &Shared, outcome: &RequestOutcome<'_>) {
+        shared.count_unsuccessful(self.caller.as_ref(), self.model.as_deref(), outcome);
         // A request that its client cancelled is no evidence about the model.
         let is_cancelled = outcome.status == CLIENT_GONE || outcome.code == Some(FaultCode::Cancelled.name());
         let Some(model) = self.model.as_deref().filter(|_| !is_cancelled) else { return };
@@ -204,6 +206,26 @@ impl Shared {
     #[inline]
     pub fn count_request(&self, caller: Option<&Caller>, outcome: &RequestOutcome<'_>) {
         self.metrics.keys.count(&self.auth, caller.map(|caller| &caller.who), outcome.result());
+    }
+
+    /// Counts an inference that was rejected or failed in its client's usage. Those that succeed are counted as they run.
+    #[inline]
+    pub fn count_unsuccessful(
+        &self,
+        caller: Option<&Caller>,
+        model: Option<&str>,
+        outcome: &RequestOutcome<'_>,
+    ) {
+        let counts = match outcome.result() {
+            RequestResult::Ok => return,
+            // Whoever was not authenticated is no client.
+            RequestResult::Denied if outcome.status == StatusCode::UNAUTHORIZED => return,
+            RequestResult::Failed => Counts { failed: 1, ..Counts::default() },
+            RequestResult::Limited | RequestResult::Denied | RequestResult::Rejected => {
+                Counts { rejected: 1, ..Counts::default() }
+            }
+        };
+        caller.inspect(|caller| self.usage.count(caller, model.unwrap_or_default(), counts));
     }
 
     /// Adds the requests of every current API key to a scrape.

@@ -173,7 +173,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        admission::auth::{Origin, Who},
+        admission::auth::Origin,
         config::{GatewayConfig, KeysMode},
         gateway::shared::Shared,
         transport::headers::API_KEY,
@@ -201,7 +201,7 @@ mod tests {
         let (turns, now) = (Turns::default(), Instant::now());
         turns.insert(anonymous(1, None), "plain".to_owned(), turn(1), now);
         turns.insert(anonymous(1, Some(7)), "named".to_owned(), turn(1), now);
-        let job = Caller::internal(Who::Internal { owner: Owner::Loopback, is_operator: false });
+        let job = Caller::internal(Owner::Loopback, false);
         for (reader, expected) in [
             (anonymous(1, None), [true, false]),
             (anonymous(2, None), [false, false]),

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use lineside_gateway_core::{errors::Rejection, transport::headers::OptionalHeaders as _};
+use lineside_gateway_core::{
+    errors::Rejection, transport::headers::OptionalHeaders as _, transport::headers::PRIORITY,
+};
 use lineside_jobs::UnixMs;
 use lineside_wire::time;
 
@@ -11,7 +13,6 @@ const PREFER: HeaderName = HeaderName::from_static("prefer");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const CANCEL_AFTER: HeaderName = HeaderName::from_static("cancel-after");
 const NOT_BEFORE: HeaderName = HeaderName::from_static("not-before");
-const PRIORITY: HeaderName = HeaderName::from_static("x-priority");
 const WEBHOOK: HeaderName = HeaderName::from_static("webhook");
 const WEBHOOK_EVENTS: HeaderName = HeaderName::from_static("webhook-events-filter");
 

@@ -18,7 +18,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use lineside_brokers::{MODEL_IDENTITY, Models};
 use lineside_gateway_core::{
-    admission::auth::{Caller, Who},
+    admission::{auth::Caller, limit::ClientKey},
     cluster::models,
     errors::Rejection,
     gateway::Gateway,
@@ -94,6 +94,7 @@ pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBox
         };
         let revocations = async {
             loop {
+                rank_jobs(&gateway, &jobs).await;
                 cancel_revoked(&gateway, &jobs).await;
                 if keys.changed().await.is_err() {
                     return std::future::pending().await;
@@ -115,6 +116,21 @@ pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBox
             replicator.finish().await;
         }
     })
+}
+
+/// Orders the jobs, also those that wait already, by the present priorities of their owners.
+async fn rank_jobs(gateway: &Gateway, jobs: &Jobs) {
+    let priorities = Vec::from_iter(gateway.shared.auth.keys.load().accounts().map(|(client, account)| {
+        let owner = if let ClientKey::Peer(node) = client {
+            Owner::Certificate(node)
+        } else {
+            Owner::Key(account.id)
+        };
+        (owner, account.terms().policy.priority)
+    }));
+    if let Err(error) = jobs.store.set_priorities(priorities).await {
+        tracing::warn!(%error, "jobs keep their former order: the job store does not respond");
+    }
 }
 
 /// Cancels the jobs of API keys that are no longer valid.
@@ -252,19 +268,11 @@ impl Work for JobRuns {
         let (owner, model, version) = (job.owner, job.model.clone(), job.version.clone());
         Box::pin(async move {
             let _run = run;
-            let who = match owner {
-                Owner::Key(id) => match gateway.shared.auth.key_of(id) {
-                    Some(key) => Who::Key(key),
-                    None => {
-                        cancel_revoked(&gateway, &jobs).await;
-                        return Outcome::Crowded { retry_after: None };
-                    }
-                },
-                Owner::Loopback | Owner::Keyless(_) | Owner::Certificate(_) => {
-                    Who::Internal { owner, is_operator: false }
-                }
+            let Some(caller) = gateway.shared.auth.job_owner(owner) else {
+                cancel_revoked(&gateway, &jobs).await;
+                return Outcome::Crowded { retry_after: None };
             };
-            let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
+            let timeout = jobs.config.load().run_max;
             let identity = || ServedModels(&gateway).identity(&model);
             let before = identity();
             let attempt = async {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lineside_gateway_api::predict;
 use lineside_gateway_core::{
-    admission::auth::{Caller, Who},
+    admission::auth::Caller,
     endpoints,
     inference::{Due, Envelope, Inference, Requester},
     request_log::LoggedRequest,
@@ -37,7 +37,7 @@ impl GatewayRpc {
         let id = format!("{name}/{}", new_request_id().to_str().unwrap_or_default());
         let mut logged = LoggedRequest::new(id.clone(), endpoints::STATION, now);
         logged.is_for(model);
-        let caller = Caller::internal(Who::Internal { owner: Owner::Loopback, is_operator: false });
+        let caller = Caller::internal(Owner::Loopback, false);
         let timeout = deadline.saturating_duration_since(now);
         let envelope = Envelope { requester, due: Due::WITHOUT_PERMIT, ..Envelope::new(now, Some(timeout)) };
         let (inference, version) =

@@ -12,5 +12,6 @@ mod services;
 pub mod table;
 mod tasks;
 mod upstreams;
+pub(crate) mod usage;
 
 pub use json::answer;

@@ -3,6 +3,7 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use bytes::Bytes;
+use lineside_certs::roles;
 use lineside_gateway_core::{
     admission::{
         auth::{Caller, Permission},
@@ -30,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     feed,
     handler::{Bound, EncodedParams, Function, Method, Request, Serve, Wire},
-    methods::table,
+    methods::{table, usage},
     services::{Services, Shard},
 };
 
@@ -89,6 +90,26 @@ impl GatewayRpc {
                 Err(fault) => call.reply.fail(&fault, None),
             }
         }))
+    }
+
+    /// Serves another gateway's request for the usage here.
+    fn local_usage(&self, call: Incoming) -> Served {
+        let shard = Arc::clone(&self.shard);
+        Served::Later(Box::pin(async move {
+            match async { usage::here(&shard, &decode_part(&call.params)?).await }.await {
+                Ok(report) => call.reply.answer(&report, None, PayloadBuilder::new()),
+                Err(fault) => call.reply.fail(&fault, None),
+            }
+        }))
+    }
+
+    /// Writes the usage that has been counted.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub async fn save_usage(&self) -> Result<(), String> {
+        let shared = self.shared();
+        shared.usage.save(|name| shared.has_model(&*self.shard.cluster, name), shared.now_ms()).await
     }
 
     fn infer(&self, mut call: Incoming, counted: CountedCall, caller: Caller) -> Served {
@@ -196,13 +217,16 @@ impl GatewayRpc {
     /// Charges a call to its caller's rate limit, and returns the method's row and the caller.
     fn admit(&self, call: &Incoming) -> Result<(&'static Method, Caller), Fault> {
         // The certificate alone identifies a peer, so its address is unused.
-        let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
+        let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into())?;
         let row = table::lookup(&call.method, Wire::Quic);
         // A limit must not lock out the commands that show or lift it.
         let is_operating = call.peer.role != Role::Client
             && row.as_ref().is_ok_and(|row| row.permission != Some(Permission::Infer));
         // Health probes are free too. Per-model limits are charged when the model runs.
-        if !is_operating && call.method != method::HEALTH {
+        // The client library polls the member list, which would use up a slow rate.
+        let is_lookup =
+            || call.method == method::CLUSTER_MEMBERS && self.shard.shared.limits.charge_lookup(&caller);
+        if !is_operating && call.method != method::HEALTH && !is_lookup() {
             let id = || new_request_id().to_str().unwrap_or_default().to_owned();
             self.shard.admit(&caller, Cost::ONE, || {
                 LoggedRequest::new(id(), endpoints::QUIC, call.arrived)
@@ -266,8 +290,10 @@ fn fail(reply: Responder, counted: CountedCall, fault: &Fault) {
 
 impl Service for GatewayRpc {
     fn serve(&self, call: Incoming) -> Served {
-        if call.method == method::JOBS_FORWARD {
-            return self.local_jobs(call);
+        match call.method.as_str() {
+            method::JOBS_FORWARD => return self.local_jobs(call),
+            roles::USAGE_FORWARD => return self.local_usage(call),
+            _ => {}
         }
         // A peer has a certificate, and no API key.
         let counted = CountedCall::new(&self.shard.shared, None);

@@ -64,6 +64,10 @@ impl Exchange<'_> {
     fn count_for_key(&self, summary: &RequestOutcome<'_>) {
         if self.counts_for_key {
             self.shard.shared.count_request(self.caller.as_ref(), summary);
+            if self.may_infer {
+                let model = self.state.model.get().map(String::as_str);
+                self.shard.shared.count_unsuccessful(self.caller.as_ref(), model, summary);
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use lineside_gateway::{
     commissioning::{Call, CameraFailure, Commissioning, Engineer, Label, OfRecipe, StationChange},
     records::Record,
 };
-use lineside_wire::Fault;
+use lineside_wire::{ClientPolicy, Fault};
 use serde_json::{Value, json};
 
 use crate::{gate::Gate, keys::TestCa};
@@ -153,8 +153,11 @@ async fn only_an_engineer_for_all_models_reaches_the_member() {
     let ca = TestCa::new();
     let key = |name, methods: Vec<String>, models: &str| {
         ca.key(&ApiKeyOrder {
-            methods: methods.into(),
-            models: vec![models.to_owned()],
+            policy: ClientPolicy {
+                methods: methods.into(),
+                models: vec![models.to_owned()],
+                ..TestCa::order(name).policy
+            },
             ..TestCa::order(name)
         })
     };

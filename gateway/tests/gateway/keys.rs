@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyId, ApiKeyOrder, Authority, Trust, WholeApiKey};
 use lineside_gateway::{GatewayConfig, KeysMode, ModelControl};
-use lineside_wire::wall_clock;
+use lineside_wire::{ClientPolicy, wall_clock};
 use serde_json::json;
 
 use crate::{
@@ -32,11 +32,12 @@ impl TestCa {
     pub(crate) fn order(name: &str) -> ApiKeyOrder {
         ApiKeyOrder {
             name: name.to_owned(),
-            models: vec!["*".to_owned()],
-            methods: vec!["infer".to_owned(), "models.list".to_owned()].into(),
             lifetime: Some(API_KEY_LIFETIME),
-            rate: None,
-            burst: None,
+            policy: ClientPolicy {
+                models: vec!["*".to_owned()],
+                methods: vec!["infer".to_owned(), "models.list".to_owned()].into(),
+                ..ClientPolicy::default()
+            },
         }
     }
 
@@ -65,9 +66,17 @@ fn is_unauthenticated(reply: &Reply) -> bool {
 async fn a_key_opens_the_gateway_to_what_it_says_and_nothing_else() {
     let gate = Gate::open();
     let ca = TestCa::new();
-    let key = ca.key(&ApiKeyOrder { models: vec!["ech*".to_owned()], ..TestCa::order("press-7") });
-    let loader =
-        ca.key(&ApiKeyOrder { methods: vec!["models.*".to_owned()].into(), ..TestCa::order("loader") });
+    let key = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy { models: vec!["ech*".to_owned()], ..TestCa::order("press-7").policy },
+        ..TestCa::order("press-7")
+    });
+    let loader = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy {
+            methods: vec!["models.*".to_owned()].into(),
+            ..TestCa::order("loader").policy
+        },
+        ..TestCa::order("loader")
+    });
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let bearer = format!("Bearer {key}");
@@ -93,7 +102,10 @@ async fn a_key_opens_the_gateway_to_what_it_says_and_nothing_else() {
 async fn a_key_of_the_table_holds_for_each_call_of_a_batch() {
     let gate = Gate::open();
     let ca = TestCa::new();
-    let key = ca.key(&ApiKeyOrder { models: vec!["echo".to_owned()], ..TestCa::order("press-7") });
+    let key = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy { models: vec!["echo".to_owned()], ..TestCa::order("press-7").policy },
+        ..TestCa::order("press-7")
+    });
     ca.publish_keys(&gate);
     let infer = |id: usize, model: &str| json!({"jsonrpc": "2.0", "method": "infer", "params": {"model": model, "inputs": []}, "id": id});
     let batch =
@@ -203,7 +215,13 @@ async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
 async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
     let gate = Gate::paused(config());
     let ca = TestCa::new();
-    let limited = ApiKeyOrder { rate: "1".parse().ok(), burst: Some(20), ..TestCa::order("greedy") };
+    let limited = ApiKeyOrder {
+        policy: ClientPolicy {
+            limit: "1".parse().ok().map(|rate| lineside_wire::KeyLimit::new(rate, 20.try_into().ok())),
+            ..TestCa::order("greedy").policy
+        },
+        ..TestCa::order("greedy")
+    };
     let greedy = ca.key(&limited);
     let modest = ca.key(&TestCa::order("modest"));
     ca.publish_keys(&gate);
@@ -259,7 +277,10 @@ async fn who_may_change_models_is_decided_by_the_setting() {
     for (control, let_in) in [(ModelControl::Open, true), (ModelControl::Off, false)] {
         let gate = Gate::with(GatewayConfig { model_control: control, ..config() });
         let ca = TestCa::new();
-        let key = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()].into(), ..TestCa::order("operator") });
+        let key = ca.key(&ApiKeyOrder {
+            policy: ClientPolicy { methods: vec!["*".to_owned()].into(), ..TestCa::order("operator").policy },
+            ..TestCa::order("operator")
+        });
         ca.publish_keys(&gate);
         let mut caller = gate.caller().await;
         for shown in [&[][..], &[("X-Api-Key", key.as_str())]] {

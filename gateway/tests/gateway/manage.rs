@@ -10,7 +10,9 @@ use lineside_gateway::{
     records::SearchResult,
 };
 use lineside_gateway_rpc::records::{RecordBackend, Request};
-use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock};
+use lineside_wire::{
+    ClientPolicy, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock,
+};
 use prometheus_client::registry::Registry;
 use serde_json::json;
 use tokio::time::Instant;
@@ -45,33 +47,30 @@ impl Management for FakeBackend {
     }
 
     fn keys(&self) -> BackendFuture<'_, Vec<ApiKeyRow>> {
+        // A login may update no key that never expires.
         let row = ApiKeyRow {
             id: KEY.parse().unwrap(),
             name: "camera".to_owned(),
-            models: vec![self.0.to_owned()],
-            methods: vec!["infer".to_owned()].into(),
             created: Some(1),
-            // A login may update no key that never expires.
             expires: Some(wall_clock().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3600),
-            rate: None,
-            burst: None,
             state: ApiKeyState::Live,
+            previous_expires: None,
+            policy: ClientPolicy {
+                models: vec![self.0.to_owned()],
+                methods: vec!["infer".to_owned()].into(),
+                ..ClientPolicy::default()
+            },
         };
         Box::pin(async { Ok(vec![row]) })
     }
 
     /// Rejects scoped keys to save time: after each creation, the gateway waits for a trust list that never arrives.
     fn create_key(&self, order: ApiKeyOrder, _end: u64, _by: String) -> BackendFuture<'_, WholeApiKey> {
-        let key = (order.models == ["*"]).then(WholeApiKey::random);
+        let key = (order.policy.models == ["*"]).then(WholeApiKey::random);
         Box::pin(async { key.ok_or_else(|| Fault::new(FaultCode::Busy, "made up")) })
     }
 
-    fn update_key(
-        &self,
-        _id: ApiKeyId,
-        _limit: Option<lineside_wire::KeyLimit>,
-        _by: String,
-    ) -> BackendFuture<'_, ()> {
+    fn update_key(&self, _id: ApiKeyId, _policy: ClientPolicy, _by: String) -> BackendFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 

@@ -3,6 +3,7 @@
 use lineside_certs::ApiKeyOrder;
 use lineside_gateway::{GatewayConfig, Order};
 use lineside_testing::{PATIENCE, eventually};
+use lineside_wire::ClientPolicy;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -59,8 +60,11 @@ async fn a_key_in_a_websockets_protocol_is_a_key() {
     let ca = TestCa::new();
     let methods = vec!["models.*".to_owned(), "member.cordon".to_owned()];
     let key = ca.key(&ApiKeyOrder {
-        methods: methods.into(),
-        models: vec!["ec*".to_owned()],
+        policy: ClientPolicy {
+            methods: methods.into(),
+            models: vec!["ec*".to_owned()],
+            ..TestCa::order("panel").policy
+        },
         ..TestCa::order("panel")
     });
     ca.publish_keys(&gate);
@@ -77,9 +81,17 @@ async fn a_key_in_a_websockets_protocol_is_a_key() {
 async fn orders_need_a_key_that_names_them() {
     let gate = Gate::open();
     let ca = TestCa::new();
-    let all = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()].into(), ..TestCa::order("all") });
-    let drainer =
-        ca.key(&ApiKeyOrder { methods: vec!["member.drain".to_owned()].into(), ..TestCa::order("operator") });
+    let all = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy { methods: vec!["*".to_owned()].into(), ..TestCa::order("all").policy },
+        ..TestCa::order("all")
+    });
+    let drainer = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy {
+            methods: vec!["member.drain".to_owned()].into(),
+            ..TestCa::order("operator").policy
+        },
+        ..TestCa::order("operator")
+    });
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let call = |method: &str| {

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use lineside_certs::ApiKeyOrder;
 use lineside_gateway::{GatewayConfig, KeysMode};
+use lineside_wire::ClientPolicy;
 use serde_json::{Value, json};
 
 use crate::{
@@ -66,7 +67,10 @@ async fn send(gate: &Gate, verb: &str, path: &str, key: Option<&str>) -> Reply {
 
 /// A key that allows this method alone.
 fn only(ca: &TestCa, method: &str) -> String {
-    ca.key(&ApiKeyOrder { methods: vec![method.to_owned()].into(), ..TestCa::order(method) })
+    ca.key(&ApiKeyOrder {
+        policy: ClientPolicy { methods: vec![method.to_owned()].into(), ..TestCa::order(method).policy },
+        ..TestCa::order(method)
+    })
 }
 
 #[tokio::test]
@@ -154,8 +158,11 @@ async fn lists_have_no_model_that_the_key_may_not_use() {
     let ca = TestCa::new();
     let methods = ["models.list", "models.statistics"].map(str::to_owned).to_vec();
     let key = ca.key(&ApiKeyOrder {
-        models: vec!["ec*".to_owned()],
-        methods: methods.into(),
+        policy: ClientPolicy {
+            models: vec!["ec*".to_owned()],
+            methods: methods.into(),
+            ..TestCa::order("press-7").policy
+        },
         ..TestCa::order("press-7")
     });
     ca.publish_keys(&gate);

@@ -1,6 +1,7 @@
 //! The reranking APIs of Cohere, Jina and TEI.
 
 use lineside_certs::ApiKeyOrder;
+use lineside_wire::ClientPolicy;
 use serde_json::{Value, json};
 
 use crate::{keys::TestCa, tasks};
@@ -53,7 +54,10 @@ async fn tei_gets_the_only_reranker_that_its_key_may_use() {
     assert_eq!(caller.post("/rerank?model=ranker", TEI).await.json(), expected);
 
     let ca = TestCa::new();
-    let key = ca.key(&ApiKeyOrder { models: vec!["second".to_owned()], ..TestCa::order("search") });
+    let key = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy { models: vec!["second".to_owned()], ..TestCa::order("search").policy },
+        ..TestCa::order("search")
+    });
     ca.publish_keys(&gate);
     let header = [("X-Api-Key", key.as_str())];
     assert_eq!(caller.post_with("/rerank", &header, TEI).await.status, 200);

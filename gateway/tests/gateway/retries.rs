@@ -8,7 +8,7 @@ use lineside_gateway::GatewayConfig;
 use lineside_gateway_grpc::messages::{ModelReadyRequest, infer_parameter::ParameterChoice};
 use lineside_mesh::{CallFailure, Outbound};
 use lineside_testing::eventually;
-use lineside_wire::{Datatype, FaultCode, Parameters, Tensor, method};
+use lineside_wire::{ClientPolicy, Datatype, FaultCode, Parameters, Tensor, method};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
@@ -224,7 +224,10 @@ async fn machines_share_a_quota_only_by_a_valid_key() {
 async fn a_key_that_may_not_run_a_model_uses_none_of_its_quota() {
     let gate = Gate::paused(GatewayConfig { model_rate_per_second: 1, ..config() });
     let ca = TestCa::new();
-    let key = ca.key(&ApiKeyOrder { models: vec!["add".to_owned()], ..TestCa::order("weld") });
+    let key = ca.key(&ApiKeyOrder {
+        policy: ClientPolicy { models: vec!["add".to_owned()], ..TestCa::order("weld").policy },
+        ..TestCa::order("weld")
+    });
     ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &key)], REQUEST).await.status, 403);

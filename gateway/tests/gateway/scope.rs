@@ -13,8 +13,8 @@ use lineside_gateway::{
     Membership, ModelRegistry, Services, Shared, Telemetry, management::Management,
 };
 use lineside_wire::{
-    ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelParams,
-    ModelState, NotReady, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
+    ChangeParams, ChangeResult, ClientPolicy, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo,
+    ModelParams, ModelState, NotReady, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
 };
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -190,7 +190,10 @@ impl TestGateway {
         let key = |name, models: &[&str]| {
             let models = models.iter().map(ToString::to_string).collect();
             let methods = methods.split(' ').map(str::to_owned).collect::<Vec<_>>().into();
-            ca.key(&ApiKeyOrder { models, methods, ..TestCa::order(name) })
+            ca.key(&ApiKeyOrder {
+                policy: ClientPolicy { models, methods, ..TestCa::order(name).policy },
+                ..TestCa::order(name)
+            })
         };
         let (scoped, unscoped) = (key("paint-shop", &["own-*"]), key("operator", &["*"]));
         ca.publish_keys(&gate);

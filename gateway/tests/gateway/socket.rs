@@ -6,7 +6,7 @@ use futures_util::{SinkExt, StreamExt};
 use lineside_certs::{ApiKeyOrder, Authority, Trust};
 use lineside_gateway::GatewayConfig;
 use lineside_testing::{PATIENCE, eventually};
-use lineside_wire::wall_clock;
+use lineside_wire::{ClientPolicy, wall_clock};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -458,11 +458,12 @@ async fn a_socket_may_no_more_than_its_key_may_now() {
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let order = ApiKeyOrder {
         name: "camera".to_owned(),
-        models: vec!["add".to_owned()],
-        methods: vec!["infer".to_owned(), "cluster.watch".to_owned()].into(),
         lifetime: None,
-        rate: None,
-        burst: None,
+        policy: ClientPolicy {
+            models: vec!["add".to_owned()],
+            methods: vec!["infer".to_owned(), "cluster.watch".to_owned()].into(),
+            ..ClientPolicy::default()
+        },
     };
     let key = authority.create_key("anna", &order, now).unwrap();
     let gate = Gate::open();

@@ -9,7 +9,7 @@ use lineside_gateway::stations::{
     ActiveMember, ImageHead, ImageParams, StationBackend, StationList, SwitchParams, TriggerParams,
     unknown_station,
 };
-use lineside_wire::{Fault, FaultCode, NotReady};
+use lineside_wire::{ClientPolicy, Fault, FaultCode, NotReady};
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -114,8 +114,11 @@ async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses()
     ] {
         let methods = ["infer", "models.statistics", method].map(str::to_owned).to_vec();
         let order = ApiKeyOrder {
-            models: vec![model.to_owned()],
-            methods: methods.into(),
+            policy: ClientPolicy {
+                models: vec![model.to_owned()],
+                methods: methods.into(),
+                ..TestCa::order(&format!("{model}-{method}")).policy
+            },
             ..TestCa::order(&format!("{model}-{method}"))
         };
         let key = ca.key(&order);
@@ -152,7 +155,10 @@ async fn an_operator_switches_and_only_an_engineer_forces() {
     {
         let (models, methods) =
             (vec![model.to_owned()], methods.split(' ').map(str::to_owned).collect::<Vec<_>>().into());
-        let key = ca.key(&ApiKeyOrder { models, methods, ..TestCa::order(&format!("key-{number}")) });
+        let key = ca.key(&ApiKeyOrder {
+            policy: ClientPolicy { models, methods, ..TestCa::order(&format!("key-{number}")).policy },
+            ..TestCa::order(&format!("key-{number}"))
+        });
         ca.publish_keys(&gate);
         let headers = [("X-Api-Key", key.as_str())];
         let reply = gate.caller().await.post_with("/v1/stations/press/switch", &headers, body).await;
@@ -230,8 +236,11 @@ async fn the_live_image_needs_the_right_to_the_stations_records() {
     let get = async |model: &str, method: &str, query: &str| {
         let (models, methods) = (vec![model.to_owned()], vec![method.to_owned()]);
         let key = ca.key(&ApiKeyOrder {
-            models,
-            methods: methods.into(),
+            policy: ClientPolicy {
+                models,
+                methods: methods.into(),
+                ..TestCa::order(&format!("{model}{}{}", method.len(), query.len())).policy
+            },
             ..TestCa::order(&format!("{model}{}{}", method.len(), query.len()))
         });
         ca.publish_keys(&gate);

@@ -1,11 +1,11 @@
-//! Daily budgets that the cluster as a whole does not exceed.
+//! Budgets that the cluster as a whole does not exceed: those of upstreams, and the quotas of clients.
 //!
 //! ```text
 //! limit ─► divided among the holders ─► lent between gateways ─► written ahead ─► reserved ─► settled
 //!          share, exchange              exchange                 ledger, file
 //! ```
 //!
-//! Each day (UTC) a holder takes its share of the limit. From then on budget only moves: a lender has the transfer on
+//! Each day or month (UTC) a holder takes its share of the limit. From then on budget only moves: a lender has the transfer on
 //! its disk before it responds, and a gateway has a request's use on its disk before the request leaves. So a crash or
 //! a partition can strand budget, but cannot multiply it. `ledger` and `exchange` are pure, `driver` does the I/O.
 
@@ -13,6 +13,7 @@ mod driver;
 mod exchange;
 mod file;
 mod ledger;
+mod limits;
 mod messages;
 mod report;
 mod share;
@@ -41,12 +42,14 @@ pub use driver::Peers;
 use exchange::Exchange;
 pub use exchange::Member;
 use ledger::{Day, Ledger, LedgerId, Now, Record, Revision};
+use limits::{Holders, Terms};
+pub use limits::{Kind, Limits};
 pub use messages::{BorrowParams, BorrowResult};
 use parking_lot::Mutex;
 pub use share::Host;
 pub use usage::Usage;
 
-use crate::config::{BudgetConfig, UpstreamConfig};
+use crate::config::UpstreamConfig;
 
 /// Longest wait for another gateway: a round trip and a write to a slow flash card. One that misses it is not waited
 /// for again until it has responded.
@@ -55,16 +58,16 @@ const BORROW_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for the own disk: the write in progress and the next one.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The budgets of all upstreams of one gateway. One with a limit admits nothing without [`Self::open`] and
+/// One gateway's budgets of one kind. One with a limit admits nothing without [`Self::open`] and
 /// [`Self::run`].
 #[derive(Default)]
 pub struct Budgets {
-    by_upstream: Mutex<BTreeMap<String, Arc<Budget>>>,
+    by_name: Mutex<BTreeMap<String, Arc<Budget>>>,
     shared: Arc<Shared>,
     worker: FileWorker,
 }
 
-/// This gateway's part of one upstream's budget. The default has no limits.
+/// This gateway's part of one budget. The default has no limits.
 pub struct Budget {
     exchange: Mutex<Exchange>,
     shared: Arc<Shared>,
@@ -73,17 +76,31 @@ pub struct Budget {
 /// Why a request does not fit.
 #[derive(Clone, Debug)]
 pub struct OverBudget {
-    /// Which setting, how much is left, and what to do.
+    /// For an upstream: which setting, how much is left, and what to do.
     pub message: String,
+    pub cause: Shortage,
     pub retry_after: Duration,
     /// Whether the request exceeds a whole day's budget, so that no wait helps.
     pub is_too_large: bool,
 }
 
+/// What keeps a request from fitting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The cluster lacks these amounts, until the period ends.
+    Spent(Usage),
+    /// The gateway of this name may have more, and does not respond.
+    Unreachable(String),
+    /// The gateways have yet to agree, or requests that run may leave some.
+    Pending,
+    /// The use cannot be written to the disk.
+    Disk,
+}
+
 /// A budget as this gateway knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BudgetStatus {
-    pub limits: BudgetConfig,
+    pub limits: Limits,
     /// By this gateway, today.
     pub used: Usage,
     /// What this gateway can still use today without asking another; 0 where there is no limit.
@@ -103,6 +120,7 @@ pub struct BudgetReservation {
 /// What the budgets of a gateway have in common.
 #[derive(Default)]
 struct Shared {
+    kind: Kind,
     opened: OnceLock<Opened>,
     /// Why the last write failed.
     disk_error: Mutex<Option<String>>,
@@ -125,12 +143,32 @@ struct Opened {
 struct Demand<'a>(&'a Budget, Usage);
 
 impl Budgets {
+    /// Creates the budgets of one kind, without any.
+    #[must_use]
+    pub fn new(kind: Kind) -> Self {
+        Self { shared: Arc::new(Shared { kind, ..Shared::default() }), ..Self::default() }
+    }
+
+    /// Whose budgets these are.
+    pub fn kind(&self) -> Kind {
+        self.shared.kind
+    }
+
     /// Returns the budget of this upstream, with these limits in force. A name keeps its counts across reloads.
     pub fn of(&self, upstream: &UpstreamConfig) -> Arc<Budget> {
-        let mut budgets = self.by_upstream.lock();
+        self.configure(upstream.name.clone(), |_| Terms::from(&upstream.budget))
+    }
+
+    /// Returns the budget of the client with this id, with these limits in force. All gateways hold a share.
+    pub fn of_client(&self, id: String, limits: Limits) -> Arc<Budget> {
+        self.configure(id, |before| Terms { limits, holders: Holders::All(before.holders.names().to_vec()) })
+    }
+
+    fn configure(&self, name: String, terms: impl FnOnce(&Terms) -> Terms) -> Arc<Budget> {
+        let mut budgets = self.by_name.lock();
         let create = || Arc::new(Budget::new(Arc::clone(&self.shared), None));
-        let budget = budgets.entry(upstream.name.clone()).or_insert_with(create);
-        budget.update(|exchange, _| exchange.ledger.configure(upstream.budget.clone()));
+        let budget = budgets.entry(name).or_insert_with(create);
+        budget.update(|exchange, _| exchange.ledger.configure(terms(exchange.ledger.terms())));
         self.shared.calls_due.notify_one();
         Arc::clone(budget)
     }
@@ -153,8 +191,12 @@ impl Budget {
         let mut reservation =
             BudgetReservation { budget: Arc::clone(self), day, reserved: worst_case, used: Usage::ZERO };
         if let Some(revision) = unsaved {
-            let rejection =
-                |message| OverBudget { message, retry_after: report::RETRY_SOON, is_too_large: false };
+            let rejection = |message| OverBudget {
+                message,
+                cause: Shortage::Disk,
+                retry_after: report::RETRY_SOON,
+                is_too_large: false,
+            };
             self.saved(revision).await.map_err(rejection)?;
         }
         reservation.used = worst_case;
@@ -163,7 +205,7 @@ impl Budget {
 
     /// Whether tokens are limited, so that a generation needs an upper bound.
     pub(crate) fn limits_tokens(&self) -> bool {
-        self.exchange.lock().ledger.config().tokens_per_day.is_some()
+        self.exchange.lock().ledger.limits().tokens.is_some()
     }
 
     /// Whether requests are being rejected for lack of budget.
@@ -171,9 +213,17 @@ impl Budget {
         self.at_present(|exchange, now| exchange.is_spent(now))
     }
 
+    /// What all gateways have used, by their last responses, and when the period ends.
+    pub fn used_by_all(&self) -> (Usage, Duration) {
+        self.at_present(|exchange, now| {
+            let elsewhere = exchange.responses().map(|(_, response)| response.used);
+            (elsewhere.chain([exchange.ledger.used()]).sum(), now.until_midnight)
+        })
+    }
+
     pub fn status(&self) -> BudgetStatus {
         let mut status = self.at_present(|exchange, now| exchange.status(now));
-        if Usage::is_limited(&status.limits) {
+        if status.limits.is_any() {
             status.problem = self.shared.disk_error.lock().clone().or(status.problem);
         }
         status
@@ -270,7 +320,7 @@ impl Drop for Demand<'_> {
 impl Shared {
     fn now(&self) -> Now {
         let wall = self.opened.get().map_or_else(wall_clock, |opened| (opened.clock)());
-        Now::new(wall, Instant::now().into_std())
+        Now::new(self.kind.period(), wall, Instant::now().into_std())
     }
 
     fn exchange(&self, record: Option<Record>) -> Exchange {

@@ -153,7 +153,7 @@ impl Upstream {
         exchange.credentials = Some(Arc::clone(&credentials));
         if call.is_inference {
             let bytes = call.body.iter().map(|piece| piece.len() as u64).sum();
-            let worst_case = Usage { requests: 1, bytes, tokens: call.tokens_max };
+            let worst_case = Usage { requests: 1, bytes, tokens: call.tokens_max, compute_us: 0 };
             let reservation = self.budget().reserve(worst_case).await.map_err(|over| {
                 let text = format!("is over budget: {}", over.message);
                 let failure = CallFailure::local(UpstreamFailure::OverBudget, text);

@@ -2,6 +2,8 @@
 //!
 //! The highest priority goes first, then the model with the fewest running jobs, then the one that has waited longest.
 
+use lineside_wire::CallPriority;
+
 use std::collections::BTreeMap;
 
 use crate::{UnixMs, Work, job::rank};
@@ -35,7 +37,7 @@ impl Scheduler {
     /// number of running jobs of each model that has any.
     pub(super) fn next<'a>(
         &mut self,
-        waiting: &'a [(String, u8)],
+        waiting: &'a [(String, CallPriority)],
         running: &BTreeMap<&str, usize>,
         work: &dyn Work,
         now: UnixMs,
@@ -46,7 +48,12 @@ impl Scheduler {
         let mut order: Vec<_> = waiting.iter().collect();
         order.sort_by_key(|(model, priority)| {
             let last_start = self.models.get(model).map_or(0, |state| state.last_start);
-            (rank(*priority), running.get(model.as_str()).copied(), last_start)
+            (
+                priority.client.at_turn(self.starts as u32),
+                rank(*priority),
+                running.get(model.as_str()).copied(),
+                last_start,
+            )
         });
         let mut reserved = 0;
         for (model, _) in order {
@@ -118,8 +125,12 @@ mod tests {
         priorities: &[u8],
         running: &[&str],
     ) -> Option<String> {
-        let waiting: Vec<_> =
-            fixture.0.iter().zip(priorities).map(|(row, priority)| (row.0.to_owned(), *priority)).collect();
+        let waiting: Vec<_> = fixture
+            .0
+            .iter()
+            .zip(priorities)
+            .map(|(row, priority)| (row.0.to_owned(), (*priority).into()))
+            .collect();
         let running = running.iter().map(|model| (*model, 1)).collect();
         let model = scheduler.next(&waiting, &running, fixture, NOW)?;
         scheduler.started(model);

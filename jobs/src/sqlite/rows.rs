@@ -5,7 +5,7 @@ use rusqlite::Row;
 use serde::Deserialize;
 
 use super::payload::Body;
-use crate::{Attempt, Job, JobId, Owner, Status, UnixMs};
+use crate::{Attempt, Job, JobId, Owner, Status, UnixMs, job::priority_of};
 
 /// The columns that [`job`] reads, in its order.
 pub(super) const JOB: &str = "number, owner, model, version, status, rank, created_at, scheduled_at, cancel_at, started_at, \
@@ -32,7 +32,7 @@ pub(super) fn job(member: NodeId, row: &Row<'_>) -> rusqlite::Result<Job> {
         model: row.get(2)?,
         version: row.get(3)?,
         status: self::status(&status),
-        priority: u8::try_from(row.get::<_, i64>(5)?).unwrap_or(0),
+        priority: priority_of(row.get(5)?).requested,
         created_at: time(6)?.unwrap_or_default(),
         scheduled_at: time(7)?,
         cancel_at: time(8)?,

@@ -12,6 +12,7 @@ mod queue;
 mod replication;
 
 use std::{
+    collections::BTreeMap,
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
@@ -21,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, Priority};
 use rusqlite::{Connection, ErrorCode, Params, params};
 use tokio::sync::broadcast;
 use tracing::warn;
@@ -65,6 +66,8 @@ pub(super) struct Table {
     pub(super) uses_disk_reserve: Arc<AtomicBool>,
     used: Usage,
     cursors: fair_queue::Cursors,
+    /// The priorities of the owners that have a policy.
+    priorities: BTreeMap<Vec<u8>, Priority>,
     /// The connection's current durability level.
     durability: Durability,
     /// The latest change number. It is seeded from the time, so it keeps increasing when a damaged file is replaced.
@@ -131,6 +134,7 @@ impl Table {
             uses_disk_reserve: Arc::default(),
             used,
             cursors: fair_queue::Cursors::default(),
+            priorities: BTreeMap::new(),
             durability: Durability::PowerLoss,
             change: change.cast_unsigned().max(changes_since(now)),
             seen_at: (change != 0).then_some(change.cast_unsigned() >> CHANGES_BITS),
@@ -150,6 +154,7 @@ impl Table {
             uses_disk_reserve: Arc::clone(&self.uses_disk_reserve),
             used: Usage::default(),
             cursors: fair_queue::Cursors::default(),
+            priorities: BTreeMap::new(),
             durability: self.durability,
             change: self.change,
             seen_at: self.seen_at,

@@ -37,5 +37,25 @@ async fn a_model_is_listed_with_its_highest_priority() {
     for priority in [0, 3, 2] {
         shelf.submit(NewJob { priority, ..job("press") }).await;
     }
-    assert_eq!(shelf.store.models().await.unwrap(), [("press".to_owned(), 2)]);
+    assert_eq!(shelf.store.models().await.unwrap(), [("press".to_owned(), 2.into())]);
+}
+
+#[tokio::test]
+async fn the_owners_priority_comes_first_also_for_waiting_jobs_and_the_lowest_keeps_a_share() {
+    use lineside_wire::Priority::{High, Low};
+    let shelf = Shelf::new();
+    let [high, normal, low] = [1, 2, 3].map(|id| Owner::Key([id; 8]));
+    shelf.store.set_priorities(vec![(high, Low), (low, Low)]).await.unwrap();
+    for (owner, priority) in [(low, 1), (normal, 1), (high, 0)].repeat(32) {
+        shelf.submit(NewJob { owner, priority, ..job("press") }).await;
+    }
+    shelf.store.set_priorities(vec![(high, High), (low, Low)]).await.unwrap();
+    let mut started = Vec::new();
+    for _ in 0..32 {
+        let job = shelf.claim("press", 1).await.unwrap().job;
+        started.push((job.owner, job.priority));
+    }
+    let counts =
+        [(high, 0), (normal, 1), (low, 1)].map(|it| started.iter().filter(|one| **one == it).count());
+    assert_eq!(counts, [28, 2, 2]);
 }

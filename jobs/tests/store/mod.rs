@@ -20,7 +20,7 @@ async fn a_job_is_taken_out_run_and_its_answer_kept_byte_for_byte() {
     let submitted = shelf.submit(job("press")).await;
     assert_eq!(submitted.status, Status::Waiting);
     assert_eq!(shelf.get(submitted.id).await.ahead, Some(0));
-    assert_eq!(shelf.store.models().await.unwrap(), [("press".to_owned(), 0)]);
+    assert_eq!(shelf.store.models().await.unwrap(), [("press".to_owned(), 0.into())]);
 
     let claim = shelf.claim("press", 1).await.unwrap();
     assert_eq!(claim.request, job("press").request);

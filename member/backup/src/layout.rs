@@ -93,13 +93,18 @@ const RULES: &[(&str, Rule)] = &[
     ("state/clock", Rule::Alone),
     // Its absence would switch model sharing on.
     ("state/epoch", Rule::Alone),
+    ("state/gateway.json", Rule::Alone),
     ("state/joined", Rule::Alone),
     ("state/legacy-models", Rule::Alone),
     ("state/members", Rule::Alone),
     ("state/quality.json", Rule::Alone),
+    // An old copy forgets less than none.
+    ("state/quotas-day", Rule::Alone),
+    ("state/quotas-month", Rule::Alone),
     ("state/record-gateways.json", Rule::Alone),
     ("state/rollouts.json", Rule::Alone),
     ("state/served.json", Rule::Alone),
+    ("usage/", Rule::Alone),
     ("access.jsonl*", Rule::Recreatable),
     // Other ports are taken on another machine.
     ("settings.ports.toml", Rule::Recreatable),

@@ -24,7 +24,7 @@ use lineside_member_control::{
     replication::ServerDriver,
 };
 use lineside_member_serving::{
-    gateway::{budgets, cluster_limits::ClusterLimits},
+    gateway::{budgets, cluster_limits::ClusterLimits, usage},
     records::{self, Recorder},
     stations::{Directory, Driver},
 };
@@ -133,10 +133,17 @@ impl RunningMember {
         self.background.spawn(Box::pin(engine.run()));
     }
 
-    /// Keeps the upstreams' budgets on disk, and borrows from the other gateways.
+    /// Keeps a gateway's budgets, quotas and usage on disk, and borrows from the other gateways.
     pub(super) fn share_budgets(&mut self) {
-        let Some(own) = self.service.budgets.get().cloned() else { return };
-        self.background.spawn(budgets::run(own, Arc::clone(&self.cluster_state), self.mesh.clone()));
+        if self.services.is_some() {
+            let service = || Arc::clone(&self.service);
+            self.background.spawn(budgets::run(
+                service(),
+                Arc::clone(&self.cluster_state),
+                self.mesh.clone(),
+            ));
+            self.background.spawn(Box::pin(usage::run(service(), self.mesh.clone())));
+        }
     }
 
     /// Tracks the members that store records. On a gateway, also starts the recorder and gives access to the cluster's
@@ -212,7 +219,6 @@ impl RunningMember {
             engine,
         };
         self.background.spawn(problems.run(Arc::clone(&self.local), self.discovery.clone()));
-        let service = Arc::clone(&self.service);
         let monitor = HealthMonitor {
             local: Arc::clone(&self.local),
             discovery: self.discovery.clone(),
@@ -222,9 +228,7 @@ impl RunningMember {
             ca: self.service.ca.clone(),
             gateway: self.services.clone(),
             settings: self.settings.clone(),
-            upstreams: Box::new(move || {
-                service.gateway.get().map_or_else(Default::default, |rpc| rpc.upstreams())
-            }),
+            service: Arc::clone(&self.service),
         };
         self.background.spawn(monitor.run());
         let watchdog = Watchdog {

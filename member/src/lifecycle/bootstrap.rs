@@ -58,7 +58,7 @@ impl Bootstrap {
     /// Creates a join token if the cluster was just created. On failure, the operator can create one with the CLI.
     pub(super) fn first_token(&self) -> Option<Token> {
         let authority = self.authority.as_ref().filter(|_| self.origin == IdentityOrigin::Created)?;
-        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
+        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None };
         match authority.create_token(&order, self.clock.now()) {
             Ok(token) => Some(token),
             Err(error) => {
@@ -355,7 +355,7 @@ mod tests {
     }
 
     fn token(authority: &Authority) -> Token {
-        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
+        let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME, policy: None };
         let token = authority.create_token(&order, wall_clock()).expect("the disk works");
         token.at(vec!["127.0.0.1:9".to_owned()])
     }

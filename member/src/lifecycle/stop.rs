@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use lineside_member_control::{
     cordon::DrainSignal,
     error::{FailureKind, MemberError},
@@ -25,7 +26,7 @@ const IN_TRANSIT_GRACE: Duration = Duration::from_millis(300);
 /// seconds. The server is killed with the process.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout for the final write of the budgets, a single small file.
+/// Timeout for the final write of the budgets and the usage, a few small files.
 const BUDGETS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for flushing queued records and their images.
@@ -133,10 +134,13 @@ async fn leave(mut running: RunningMember) {
     if closed.is_err() {
         tracing::debug!("the job replication server did not stop in time");
     }
-    if let Some(budgets) = running.service.budgets.get()
-        && timeout(BUDGETS_TIMEOUT, budgets.close()).await.is_err()
-    {
-        tracing::warn!("the budgets were not saved in time: what was written ahead counts as used");
+    let service = &running.service;
+    let budgets = join_all(service.budgets.get().into_iter().flatten().map(|budgets| budgets.close()));
+    let usage = join_all(service.usage.get().map(|keeper| keeper.save(service)));
+    if timeout(BUDGETS_TIMEOUT, async { tokio::join!(budgets, usage) }).await.is_err() {
+        tracing::warn!(
+            "the budgets and the usage were not saved in time: what was written ahead counts as used"
+        );
     }
     running.background.abort_all();
     running.discovery.leave().await;

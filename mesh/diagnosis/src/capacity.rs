@@ -4,7 +4,7 @@
 
 use std::{path::Path, time::Duration};
 
-use lineside_wire::{Diagnostic, Severity};
+use lineside_wire::{Diagnostic, Quota, Severity, time};
 
 use super::{member_diagnostic, subject, wording::rough_duration};
 
@@ -104,6 +104,20 @@ pub fn budget(upstream: &str, unit: &str, used: u64, limit: u64) -> Option<Diagn
             "over {BUDGET_WARNING_PERCENT} % of today's {unit} for {upstream} are used: see `lineside upstreams`"
         );
         member_diagnostic(Severity::Warning, subject::BUDGETS, message)
+    })
+}
+
+/// Reports that a client has `used` most or all of a quota, which `returns` at this time in seconds since 1970.
+#[must_use]
+pub fn quota(client: &str, quota: Quota, used: u64, returns: u64) -> Option<Diagnostic> {
+    (used.saturating_mul(100) > quota.amount.saturating_mul(BUDGET_WARNING_PERCENT)).then(|| {
+        let part =
+            if used < quota.amount { format!("over {BUDGET_WARNING_PERCENT} %") } else { "all".to_owned() };
+        let returns = &time::text(returns * 1000)[..10];
+        let message = format!(
+            "{client} has used {part} of its quota {quota}, which returns on {returns}: see `lineside usage`"
+        );
+        member_diagnostic(Severity::Warning, subject::QUOTAS, message)
     })
 }
 

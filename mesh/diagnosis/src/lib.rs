@@ -103,6 +103,10 @@ pub mod subject {
     pub const UPSTREAMS: &str = "upstreams";
     /// An upstream's daily budget is spent or unavailable.
     pub const BUDGETS: &str = "budgets";
+    /// A client has used most or all of a quota.
+    pub const QUOTAS: &str = "quotas";
+    /// The usage cannot be written.
+    pub const USAGE: &str = "usage";
     /// A route cannot use one of its targets.
     pub const ROUTES: &str = "routes";
     /// A station does not run, or its camera, PLC or model fails.

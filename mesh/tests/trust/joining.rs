@@ -96,7 +96,7 @@ impl TestCa {
     }
 
     fn token_made(&self, role: Role, at: SystemTime) -> Token {
-        let order = TokenOrder { role, name: None, lifetime: Duration::from_secs(900) };
+        let order = TokenOrder { role, name: None, lifetime: Duration::from_secs(900), policy: None };
         self.fixture.authority.create_token(&order, at).unwrap().at(vec![self.address().to_string()])
     }
 

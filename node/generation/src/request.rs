@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lineside_node_runtime::backend::Capacity;
-use lineside_wire::{Dropped, Fault, FaultCause, FaultCode, FinishReason, Sampling, ToolCall};
+use lineside_wire::{CallPriority, Dropped, Fault, FaultCause, FaultCode, FinishReason, Sampling, ToolCall};
 use serde_json::value::RawValue;
 
 use crate::{constraint::ResponseFormat, sampling::SamplerParams, tools::ToolChoice};
@@ -37,8 +37,8 @@ pub struct GenerateRequest {
     pub logprobs: Option<usize>,
     /// Identifies the caller. Among queued requests, the one whose caller has the fewest running requests is next.
     pub caller: u64,
-    /// 1 is the highest priority and 255 the lowest. 0 means 128.
-    pub priority: u8,
+    /// The client's priority, and then the requested one, of which 1 is the highest and 255 the lowest. 0 means 128.
+    pub priority: CallPriority,
     /// The request's time in seconds since 1970, for templates that include the date. `None` means now.
     pub asked_at: Option<u64>,
     /// The required format of the response. A [`Prompt::Document`] carries its own.

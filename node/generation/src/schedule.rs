@@ -18,6 +18,7 @@ mod growth;
 use std::{cmp::Reverse, mem, time::Duration};
 
 use lineside_node_runtime::backend::{CachedPrefix, Capacity, DecodeInput, Layout, Resize};
+use lineside_wire::CallPriority;
 
 pub(crate) use growth::Growth;
 
@@ -62,8 +63,7 @@ pub(crate) struct SlotRequest {
     /// The completion's token limit, of which only a part is reserved at first.
     pub(crate) completion_max: usize,
     pub(crate) caller: u64,
-    /// 1 is the highest priority and 255 the lowest. 0 means 128.
-    pub(crate) priority: u8,
+    pub(crate) priority: CallPriority,
 }
 
 impl SlotRequest {
@@ -179,9 +179,10 @@ impl Schedule {
     /// Queues a request.
     ///
     /// # Errors
-    /// The queue is full.
+    /// The queue is full. Each priority of clients has places of its own, so none can lock out another.
     pub(crate) fn offer(&mut self, slot_request: SlotRequest) -> Result<(), SlotRequest> {
-        if self.waiting.len() >= self.limits.waiting {
+        let is_alike = |other: &&Waiting| other.slot_request.priority.client == slot_request.priority.client;
+        if self.waiting.iter().filter(is_alike).count() >= self.limits.waiting {
             return Err(slot_request);
         }
         let reserved = slot_request.first_reservation(self.limits.cache);
@@ -354,8 +355,9 @@ impl Schedule {
         let paused = self.waiting.iter().position(|waiting| waiting.paused.is_some());
         let turn = |(at, Waiting { slot_request, .. }): &(usize, &Waiting)| {
             let of_caller = self.running().filter(|request| request.caller == slot_request.caller).count();
-            let rank = if slot_request.priority == 0 { DEFAULT_PRIORITY } else { slot_request.priority };
-            (rank, of_caller, *at)
+            let CallPriority { client, requested } = slot_request.priority;
+            let rank = if requested == 0 { DEFAULT_PRIORITY } else { requested };
+            (client.at_turn(self.admissions as u32), rank, of_caller, *at)
         };
         paused.or_else(|| self.waiting.iter().enumerate().min_by_key(turn).map(|(at, _)| at))
     }

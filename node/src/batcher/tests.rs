@@ -86,7 +86,7 @@ impl Fixture {
         let meta = RequestMeta {
             rows: request.rows,
             shape: request.shape.map(|shape| [shape].into()),
-            priority: request.priority,
+            priority: request.priority.into(),
             is_line: request.is_line,
             arrived: self.now,
             deadline: self.now + ms(request.within),
@@ -509,7 +509,7 @@ fn the_newest_of_the_highest_rank_gives_way_and_no_sequence_does() {
     }
     let mut gives = |lowest: u8| {
         let rank = |_: &String, meta: &RequestMeta| {
-            let level = if meta.priority == 0 { 3 } else { meta.priority };
+            let level = if meta.priority.requested == 0 { 3 } else { meta.priority.requested };
             (lowest <= level).then_some(usize::from(level))
         };
         fixture.batcher.shed_by(rank).map(|waiting| waiting.job)
@@ -537,7 +537,7 @@ proptest! {
             match event {
                 Event::Comes { rows, shape, priority, within, sequence } => {
                     let meta = RequestMeta {
-                        rows, shape: shape.map(|shape| [shape].into()), priority, is_line: false, arrived: now,
+                        rows, shape: shape.map(|shape| [shape].into()), priority: priority.into(), is_line: false, arrived: now,
                         deadline: now + ms(within), sequence: sequence.map(|name| SequenceId::named(&name.to_string())),
                     };
                     reference.waiting.insert(number, meta.clone());
@@ -597,7 +597,7 @@ proptest! {
         let now = tokio::time::Instant::now().into_std();
         let push = |batcher: &mut Batcher<u32>, job, (rows, shape, priority, within): (u64, u64, u8, u64)| {
             let meta = RequestMeta {
-                rows, shape: Some([shape].into()), priority, is_line: false, arrived: now, deadline: now + ms(within),
+                rows, shape: Some([shape].into()), priority: priority.into(), is_line: false, arrived: now, deadline: now + ms(within),
                 sequence: None,
             };
             batcher.push(WaitingRequest { job, meta });

@@ -5,7 +5,9 @@ use std::{fmt, sync::Arc, time::Duration};
 use lineside_mesh::Cancelled;
 use lineside_node_runtime::run_budget::Claim;
 use lineside_node_tasks::Request;
-use lineside_wire::{Fault, FaultCode, InferResult, PayloadBuilder, RunReport, Tensor, split_pieces};
+use lineside_wire::{
+    CallPriority, Fault, FaultCode, InferResult, PayloadBuilder, RunReport, Tensor, split_pieces,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -28,7 +30,7 @@ pub(crate) struct StepQueue {
 #[derive(Clone, Copy)]
 pub(crate) struct StepTerms {
     pub(crate) caller: Caller,
-    pub(crate) priority: u8,
+    pub(crate) priority: CallPriority,
     pub(crate) is_line: bool,
     pub(crate) deadline: Instant,
 }

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_wire::{CallPriority, Priority};
 use parking_lot::Mutex;
 
 use super::{
@@ -53,7 +54,7 @@ pub(crate) struct ModelQueue {
 impl ModelQueue {
     /// Creates a queue of up to `max` calls.
     pub(crate) fn new(sessions: usize, max: usize, rules: BatchRules) -> Self {
-        let levels = usize::from(rules.levels.max(1));
+        let levels = Priority::ALL.len() * usize::from(rules.levels_each());
         Self {
             sessions,
             max,
@@ -182,18 +183,29 @@ impl ModelQueue {
         self.queued.iter().map(|count| count.load(Ordering::Acquire)).sum()
     }
 
-    /// Maps a requested priority to its level, 0 the highest.
-    pub(super) fn level(&self, priority: u8) -> usize {
-        usize::from(self.rules.level(priority).saturating_sub(1)).min(self.queued.len() - 1)
+    /// Maps a call's priorities to its level, 0 the highest.
+    pub(super) fn level(&self, priority: CallPriority) -> usize {
+        self.rules.level(priority).into()
+    }
+
+    /// Splits a level into the client's priority and the model's own level.
+    pub(super) fn split(&self, level: usize) -> (Priority, usize) {
+        (self.rules.client_priority(level as u8), level % usize::from(self.rules.levels_each()))
+    }
+
+    /// Counts the queued calls of clients with this priority.
+    pub(super) fn queued_of(&self, priority: Priority) -> usize {
+        let levels = self.queued.chunks(self.rules.levels_each().into()).nth(priority as usize);
+        levels.into_iter().flatten().map(|count| count.load(Ordering::Acquire)).sum()
+    }
+
+    /// Returns the levels that have queued calls, the lowest priority first.
+    pub(super) fn queued_levels(&self) -> impl Iterator<Item = usize> {
+        (0..self.queued.len()).rev().filter(|level| self.queued[*level].load(Ordering::Acquire) > 0)
     }
 
     pub(super) const fn has_priorities(&self) -> bool {
-        self.queued.len() > 1
-    }
-
-    /// Returns the level of the queued call with the lowest priority.
-    pub(crate) fn lowest_priority_level(&self) -> Option<usize> {
-        self.queued.iter().rposition(|count| count.load(Ordering::Acquire) > 0)
+        self.rules.levels > 1
     }
 
     /// Reserves an idle session for a new call. Fails while calls are queued: the next session is theirs.

@@ -50,9 +50,9 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// Returns the priority level, 0 the highest.
-    pub(crate) const fn level(&self) -> usize {
-        self.level
+    /// Returns the model's own priority level, 0 the highest.
+    pub(crate) fn level(&self) -> usize {
+        self.model_queue.split(self.level).1
     }
 
     pub(crate) const fn is_line(&self) -> bool {

@@ -2,12 +2,17 @@
 //!
 //! Levels count from 0, the highest priority, so the call with the largest level is shed first.
 
-use std::sync::Arc;
+use lineside_wire::Priority;
+
+use std::{cmp::Ordering, sync::Arc};
 
 use super::{AdmissionRequest, ModelQueue, Permit, Rejection};
 
 /// By how many calls a victim's share must exceed the new call's. With one, it would only displace the new call in turn.
 const LEAD_MIN: usize = 2;
+
+/// Each priority of clients keeps one place in so many of a model's full queue. The batcher runs its calls as they get old.
+const PLACES_EACH: usize = 8;
 
 /// Why a queued call gives up its place.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +23,8 @@ enum Ground {
     ModelShare(usize),
     /// It is a call of the same model, whose caller has at least this many queued.
     CallerShare(usize),
+    /// The priority of the new call's client lacks its places, and that of this one holds over a third of the model's.
+    PriorityShare,
 }
 
 /// Matches the queued calls that may be shed in favour of a new call.
@@ -44,31 +51,46 @@ impl ShedFilter {
             (!matches!(rejection, Rejection::TooLate { .. })).then_some(Ground::Priority { is_node_full });
         let by_model = is_node_full.then(|| Ground::ModelShare(model_queue.queued_total() + LEAD_MIN));
         let by_caller = model_queue.heavier_share(request).map(Ground::CallerShare);
-        let grounds = [by_priority, by_model, by_caller].into_iter().flatten();
+        let lacks_places = model_queue.queued_of(model_queue.split(level).0) < model_queue.places_each();
+        let by_share = (lacks_places && by_priority.is_some()).then_some(Ground::PriorityShare);
+        let grounds = [by_priority, by_model, by_caller, by_share].into_iter().flatten();
         grounds.map(move |ground| Self { model_queue: Arc::clone(model_queue), level, ground })
     }
 
     /// Ranks a model's queue as a source of calls to shed, or returns `None` if no call in it can match.
     ///
     /// The largest rank is tried first: the longest queue, or the lowest priority, and on a tie the new call's model.
-    pub(crate) fn rank(&self, model_queue: &Arc<ModelQueue>) -> Option<(usize, bool)> {
-        let lowest = model_queue.lowest_priority_level().filter(|level| self.matches(model_queue, *level))?;
-        let key =
-            if matches!(self.ground, Ground::ModelShare(_)) { model_queue.queued_total() } else { lowest };
+    pub(crate) fn rank(&self, model_queue: &Arc<ModelQueue>) -> Option<((Priority, usize), bool)> {
+        let lowest = model_queue.queued_levels().find(|level| self.matches(model_queue, *level))?;
+        let key = match self.ground {
+            Ground::ModelShare(_) => (Priority::Normal, model_queue.queued_total()),
+            Ground::Priority { .. } | Ground::CallerShare(_) | Ground::PriorityShare => {
+                model_queue.split(lowest)
+            }
+        };
         Some((key, Arc::ptr_eq(&self.model_queue, model_queue)))
     }
 
     /// Returns whether a call at `level` of `model_queue` may be shed, whoever its caller is.
     fn matches(&self, model_queue: &Arc<ModelQueue>, level: usize) -> bool {
         let is_same_model = Arc::ptr_eq(&self.model_queue, model_queue);
-        // The levels of two models are comparable only if both have priorities.
+        let ((client, level), (own_client, own_level)) =
+            (model_queue.split(level), self.model_queue.split(self.level));
+        // The own levels of two models are comparable only if both have some.
         let is_comparable =
             is_same_model || (self.model_queue.has_priorities() && model_queue.has_priorities());
+        let order =
+            client.cmp(&own_client).then(if is_comparable { level.cmp(&own_level) } else { Ordering::Equal });
         // Fairness may displace a call of equal priority, but never one of higher priority.
-        let is_higher = is_comparable && level < self.level;
+        let is_higher = order.is_lt();
+        let held = model_queue.queued_of(client);
+        if client != own_client && held <= model_queue.places_each() {
+            return false;
+        }
         match self.ground {
-            Ground::Priority { is_node_full } => {
-                (is_same_model || is_node_full) && is_comparable && self.level < level
+            Ground::Priority { is_node_full } => (is_same_model || is_node_full) && order.is_gt(),
+            Ground::PriorityShare => {
+                is_same_model && client != own_client && 3 * held > model_queue.queued_total()
             }
             Ground::ModelShare(calls) => !is_higher && calls <= model_queue.queued_total(),
             Ground::CallerShare(_) => !is_higher && is_same_model,
@@ -77,6 +99,11 @@ impl ShedFilter {
 }
 
 impl ModelQueue {
+    /// The places that each priority of clients keeps.
+    fn places_each(&self) -> usize {
+        self.queued_total() / PLACES_EACH
+    }
+
     /// Returns how many queued calls a caller must have to give way to `request`, if any caller has as many.
     pub(crate) fn heavier_share(&self, request: AdmissionRequest) -> Option<usize> {
         let own = self.callers.count(request.caller);

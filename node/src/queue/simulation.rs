@@ -189,7 +189,7 @@ impl World {
         let admission = AdmissionRequest {
             remaining: request.deadline - now,
             queue_timeout: None,
-            priority: 0,
+            priority: 0.into(),
             caller: Caller::ONE,
             ahead: None,
         };
@@ -198,7 +198,7 @@ impl World {
         let meta = RequestMeta {
             rows: 1,
             shape: None,
-            priority: 0,
+            priority: 0.into(),
             is_line: false,
             arrived: now.into_std(),
             deadline: request.deadline.into_std(),

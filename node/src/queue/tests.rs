@@ -1,5 +1,6 @@
 //! Tests of admission, shedding and the delay estimate.
 
+use lineside_wire::Priority;
 use proptest::prelude::*;
 
 use super::{model_queue::BATCH_SCALE, *};
@@ -8,7 +9,7 @@ use crate::batcher::BatchRules;
 const LONG: AdmissionRequest = AdmissionRequest {
     remaining: Duration::from_secs(60),
     queue_timeout: None,
-    priority: 0,
+    priority: CallPriority { client: Priority::Normal, requested: 0 },
     caller: Caller::ONE,
     ahead: None,
 };
@@ -192,8 +193,8 @@ fn urgent_calls_do_not_wait_for_those_behind_them() {
     let model_queue = Arc::new(ModelQueue::new(1, 9, rules));
     model_queue.record_run(ms(100));
     let _held = [(); 4].map(|()| admit(&queue, &model_queue, LONG).unwrap());
-    assert_eq!([0, 1, 2, 3, 255].map(|priority| model_queue.level(priority)), [1, 0, 1, 1, 1]);
-    let urgent = AdmissionRequest { priority: 1, ..within(ms(200)) };
+    assert_eq!([0, 1, 2, 3, 255].map(|priority| model_queue.level(priority.into())), [1, 0, 1, 1, 1]);
+    let urgent = AdmissionRequest { priority: 1.into(), ..within(ms(200)) };
     let _first = admit(&queue, &model_queue, urgent).expect("only the running one is before it");
     assert_eq!(admit(&queue, &model_queue, urgent).err(), Some(Rejection::TooLate { wait: ms(200) }));
     assert_eq!(
@@ -275,7 +276,7 @@ fn a_higher_priority_may_have_the_place_of_a_lower_one_and_of_no_other() {
     let queue = queue(1, 9);
     let [press, weld] = [0, 1].map(|_| Arc::new(ModelQueue::new(1, 9, batch_rules(1, 3))));
     let plain = model_queue(1);
-    let request = |priority| AdmissionRequest { priority, ..LONG };
+    let request = |priority: u8| AdmissionRequest { priority: priority.into(), ..LONG };
     let _running = [&press, &weld, &plain].map(|model_queue| admit(&queue, model_queue, LONG).unwrap());
     let low = admit(&queue, &press, request(3)).unwrap();
     let middle = admit(&queue, &weld, request(2)).unwrap();
@@ -292,6 +293,85 @@ fn a_higher_priority_may_have_the_place_of_a_lower_one_and_of_no_other() {
     let filter = filters(&weld, request(1), true).next().unwrap();
     assert!(filter.rank(&weld) < filter.rank(&press), "the lowest first");
     assert_eq!(filter.rank(&plain), None);
+}
+
+/// Runs a full queue with the real batcher. Each client offers so many calls per run, at random times. Returns the runs,
+/// the rejections and the longest wait in runs of each.
+fn contest(rules: &BatchRules, clients: [(CallPriority, f64); 3], seed: u64) -> [[usize; 3]; 3] {
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use crate::batcher::{BatchDecision, Batcher, RequestMeta, WaitingRequest};
+    let (queue, model_queue) = (queue(1, 32), Arc::new(ModelQueue::new(1, 32, rules.clone())));
+    let (mut batcher, mut random) = (Batcher::new(rules.clone()), rand::rngs::StdRng::seed_from_u64(seed));
+    let (now, mut counts) = (Instant::now().into_std(), [[0; 3]; 3]);
+    let _session = admit(&queue, &model_queue, LONG).unwrap();
+    for run in 0..2000 {
+        for client in [0, 1, 2].repeat(8) {
+            let (priority, rate) = clients[client];
+            if !random.random_bool(rate / 8.0) {
+                continue;
+            }
+            let request = AdmissionRequest {
+                priority,
+                caller: [Caller::ONE, Caller::OTHER, Caller::THIRD][client],
+                ..LONG
+            };
+            let permit = admit(&queue, &model_queue, request).or_else(|rejection| {
+                let rank = |filter| {
+                    batcher.shed_by(|(_, _, permit): &(usize, usize, Permit), _| permit.shed_rank(&filter))
+                };
+                let victim =
+                    ShedFilter::all(&model_queue, request, rejection).find_map(rank).ok_or(rejection)?.job.0;
+                counts[victim][1] += 1;
+                queue.admit_in_place(&model_queue, request, Instant::now())
+            });
+            let Ok(permit) = permit else {
+                counts[client][1] += 1;
+                continue;
+            };
+            let meta = RequestMeta {
+                rows: 1,
+                shape: None,
+                priority,
+                is_line: false,
+                arrived: now,
+                deadline: now,
+                sequence: None,
+            };
+            batcher.push(WaitingRequest { job: (client, run, permit), meta });
+        }
+        if let BatchDecision::Run(batch) = batcher.take(now) {
+            let (client, since, _) = batch[0].job;
+            counts[client] = [counts[client][0] + 1, counts[client][1], counts[client][2].max(run - since)];
+        }
+    }
+    counts
+}
+
+#[test]
+fn a_high_client_is_never_rejected_for_others_and_a_low_one_keeps_a_share() {
+    for (seed, levels) in lineside_testing::seeds(4).zip([0, 3].into_iter().cycle()) {
+        let rules = BatchRules { levels, default_priority: levels, ..BatchRules::default() };
+        // The others claim the highest priority of a request.
+        let [high, normal, low] =
+            Priority::ALL.map(|client| CallPriority { client, requested: (client != Priority::High).into() });
+        let [[_, rejected, wait], _, [low_runs, ..]] =
+            contest(&rules, [(high, 0.2), (normal, 2.0), (low, 1.0)], seed);
+        assert!(
+            rejected == 0 && wait <= 4 && low_runs >= 2000 / 20,
+            "seed {seed}: {rejected} {wait} {low_runs}"
+        );
+
+        let runs = contest(&rules, [(high, 3.0), (normal, 1.0), (low, 1.0)], seed).map(|[runs, ..]| runs);
+        assert!(runs[0] >= 1800 && runs[1..].iter().all(|runs| *runs >= 2000 / 40), "seed {seed}: {runs:?}");
+    }
+}
+
+#[test]
+fn a_call_can_lower_its_clients_priority_and_cannot_raise_it() {
+    let level = |client, requested| BatchRules::default().level(CallPriority { client, requested });
+    let levels = Priority::ALL.map(|client| [0, 1, 2, 3, 255].map(|requested| level(client, requested)));
+    assert_eq!(levels, [[0, 0, 1, 2, 2], [1, 1, 1, 2, 2], [2; 5]]);
 }
 
 #[test]
@@ -402,7 +482,7 @@ fn an_overtaken_call_counts_as_queued() {
     let model_queue = Arc::new(ModelQueue::new(1, 1, rules));
     let mut held: Vec<Permit> = Vec::new();
     for _ in 0..2 {
-        held.extend(admit(&queue, &model_queue, AdmissionRequest { priority: 0, ..LONG }));
+        held.extend(admit(&queue, &model_queue, AdmissionRequest { priority: 0.into(), ..LONG }));
     }
     begin(held[1..].iter_mut());
     let load = queue.load();
@@ -443,7 +523,7 @@ proptest! {
         for event in events {
             match event {
                 Event::Arrives { priority } => {
-                    held.extend(admit(&queue, &model_queue, AdmissionRequest { priority, ..LONG }));
+                    held.extend(admit(&queue, &model_queue, AdmissionRequest { priority: priority.into(), ..LONG }));
                 }
                 _ if held.is_empty() => {}
                 Event::Ends { at } => drop(held.remove(at.index(held.len()))),

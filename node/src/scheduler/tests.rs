@@ -18,7 +18,7 @@ fn waiting(job: u32, sequence: Option<&str>) -> WaitingRequest<u32> {
     let meta = RequestMeta {
         rows: 1,
         shape: Some([7].into()),
-        priority: 0,
+        priority: 0.into(),
         is_line: false,
         arrived,
         deadline: arrived + 10 * PATIENCE,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_wire::{Fault, FaultCode, ModelName};
+use lineside_wire::{CallPriority, Fault, FaultCode, ModelName};
 use tokio::time::Instant;
 
 use crate::{
@@ -22,7 +22,7 @@ pub(super) struct CallTerms {
     pub(super) arrived: Instant,
     pub(super) deadline: Instant,
     pub(super) queued_until: Option<Instant>,
-    pub(super) priority: u8,
+    pub(super) priority: CallPriority,
     pub(super) is_line: bool,
 }
 

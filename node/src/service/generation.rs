@@ -101,7 +101,7 @@ fn begin(
         logprobs: params.logprobs.map(usize::from),
         // Node ids are random, so half of one suffices to distinguish callers.
         caller: call.peer.node.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)),
-        priority: call.context.priority,
+        priority: call.context.priorities(),
         asked_at: params.asked_at,
         tells_tool_calls: params.tool_calls,
         begun: ResumePoint {

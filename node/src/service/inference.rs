@@ -68,7 +68,7 @@ impl NodeState {
         };
         let is_line = context.is_line();
         let terms =
-            CallTerms { caller, arrived, deadline, queued_until, priority: context.priority, is_line };
+            CallTerms { caller, arrived, deadline, queued_until, priority: context.priorities(), is_line };
         let permit = match self.admit(model, terms) {
             Ok(permit) => permit,
             Err(fault) => {

@@ -6,7 +6,7 @@ use lineside_mesh::Incoming;
 use lineside_node_runtime::run_budget::Claim;
 use lineside_node_tasks::{Request, check::TensorRequest};
 use lineside_wire::{
-    Fault, FaultCode, decode_part,
+    CallPriority, Fault, FaultCode, decode_part,
     timing::{ProbeAction, ProbeParams},
 };
 use tokio::time::Instant;
@@ -59,7 +59,7 @@ impl NodeState {
         let admission = AdmissionRequest {
             remaining,
             queue_timeout: None,
-            priority: 0,
+            priority: CallPriority::default(),
             caller: call.peer.node.into(),
             ahead: None,
         };
@@ -88,7 +88,7 @@ impl NodeState {
         let meta = RequestMeta {
             rows: 1,
             shape: None,
-            priority: 0,
+            priority: CallPriority::default(),
             is_line: false,
             arrived: now.into_std(),
             deadline: deadline.into_std(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lineside_node_runtime::{backend::guarded, threads::yield_to_the_network};
 use lineside_node_tasks::{Request, Run};
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{CallPriority, Fault, FaultCode};
 use tokio::time::Instant;
 
 use super::{
@@ -26,7 +26,7 @@ impl Worker {
         let stop = Arc::new(StopSignal::new());
         self.resources.slot.renew(Arc::clone(&stop) as _);
         while let Some(batch) = self.resources.scheduler.next() {
-            let priority = batch.first().map_or(0, |first| first.meta.priority);
+            let priority = batch.first().map(|first| first.meta.priority).unwrap_or_default();
             let work = Work { resources: &self.resources, taken: Instant::now() };
             for job in work.wanted(batch) {
                 work.coordinate(&pipeline, job, priority, &stop);
@@ -38,7 +38,13 @@ impl Worker {
 }
 
 impl Work<'_> {
-    fn coordinate(self, pipeline: &BoundPipeline, mut job: QueuedRequest, priority: u8, stop: &StopSignal) {
+    fn coordinate(
+        self,
+        pipeline: &BoundPipeline,
+        mut job: QueuedRequest,
+        priority: CallPriority,
+        stop: &StopSignal,
+    ) {
         let resources = self.resources;
         Permit::start_batch([&mut job.permit], self.taken);
         resources.slot.begin([running(&job)]);
@@ -76,7 +82,7 @@ impl Work<'_> {
         self,
         pipeline: &BoundPipeline,
         job: &mut QueuedRequest,
-        priority: u8,
+        priority: CallPriority,
         stop: &StopSignal,
     ) -> Result<StepOutput, Fault> {
         let (Request::Tensors { fitting, .. }, Some(call)) = (&job.request, &job.pipeline) else {

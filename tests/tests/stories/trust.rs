@@ -54,8 +54,12 @@ async fn tokens_outlive_the_holder_of_the_key_and_fit_one_role() {
 async fn a_token_of_another_cluster_is_refused_by_the_joiner_itself() {
     let cluster = TestCluster::founded(&["add"], founder()).await;
     let other = lineside_certs::Authority::create(&cluster.path("other"), "other", wall_clock()).unwrap();
-    let order =
-        lineside_certs::TokenOrder { role: Role::Node, name: None, lifetime: lineside_certs::TOKEN_LIFETIME };
+    let order = lineside_certs::TokenOrder {
+        role: Role::Node,
+        name: None,
+        lifetime: lineside_certs::TOKEN_LIFETIME,
+        policy: None,
+    };
     let token = other.create_token(&order, wall_clock()).unwrap();
     let token = token.at(vec![cluster.member("office").address().to_string()]).to_string();
 

@@ -3,10 +3,10 @@
 //! A key stays in trust lists until a day after it expires, and then only in the registry. A revocation is listed for
 //! as long as the key would have been, so that a stale copy of the CA cannot reinstate the key.
 
-use std::{collections::BTreeMap, time::SystemTime};
+use std::{collections::BTreeMap, collections::BTreeSet, time::SystemTime};
 
 use lineside_wire::{
-    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, KeyLimit, KeyMethods, KeyRevision,
+    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, ClientPolicy, KeyMethods, NodeId,
     RevokedApiKey,
 };
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use crate::{
     ApiKeyId,
     authority::{ApiKeyRow, ApiKeyState},
     encoding::hex,
-    trust::key_limits::{self, KeyRevisions},
+    trust::Revisions,
 };
 
 /// A stored API key.
@@ -59,7 +59,7 @@ pub(in crate::authority) struct TooManyKeys;
 pub(in crate::authority) struct ListedKeys {
     pub(in crate::authority) live: BTreeMap<[u8; 8], ApiKey>,
     pub(in crate::authority) revoked: BTreeMap<[u8; 8], RevokedApiKey>,
-    pub(in crate::authority) revisions: KeyRevisions,
+    pub(in crate::authority) revisions: Revisions,
 }
 
 impl Entry {
@@ -81,9 +81,23 @@ impl Entry {
         ApiKey { id, hash, name, models, methods, expires, rate, burst }
     }
 
-    fn row(&self, state: ApiKeyState) -> ApiKeyRow {
-        let Self { id, hash: _, name, models, methods, created, expires, rate, burst } = self.clone();
-        ApiKeyRow { id: ApiKeyId(id), name, models, methods, created, expires, rate, burst, state }
+    fn row(&self, revisions: &Revisions, state: ApiKeyState, now: u64) -> ApiKeyRow {
+        let key = self.key();
+        let previous =
+            revisions.before_rotation(&key).filter(|key| state == ApiKeyState::Live && !key.is_over(now));
+        ApiKeyRow {
+            id: ApiKeyId(self.id),
+            policy: revisions.policy_of(&key),
+            name: key.name,
+            created: self.created,
+            expires: self.expires,
+            previous_expires: previous.and_then(|key| key.expires),
+            state,
+        }
+    }
+
+    fn is_live(&self, now: u64) -> bool {
+        self.expires.is_none_or(|end| now < end)
     }
 }
 
@@ -100,9 +114,6 @@ fn is_past(ends: Option<u64>, now: u64) -> bool {
 
 /// The maximum encoded size of a key in bytes, excluding its name and patterns.
 const KEY_BYTES: usize = 120;
-
-/// The maximum encoded size of a key's revision, in bytes.
-const REVISION_BYTES: usize = 66;
 
 /// The maximum encoding overhead of a string, in bytes.
 const TEXT_BYTES: usize = 2;
@@ -128,44 +139,64 @@ impl Registry {
         Ok(())
     }
 
-    /// Checks that the keys still fit in a trust list, after one of them got a revision.
+    /// Checks that the keys still fit in a trust list, after a client got a revision.
     pub(in crate::authority) fn check_key_room(&self) -> Result<(), TooManyKeys> {
         self.check_room(&self.keys)
     }
 
+    /// Revisions count toward the size of the keys, which bounds that of a trust list.
     fn check_room(&self, keys: &[Entry]) -> Result<(), TooManyKeys> {
-        let bytes: usize = keys.iter().map(|entry| entry.bytes() + self.revision_bytes(entry.id)).sum();
+        let of_keys = keys.iter().map(|entry| entry.bytes() + self.revisions.bytes(entry.id));
+        let holders = self.revisions.holders().filter(|(node, ..)| !self.is_node_revoked(*node));
+        let bytes: usize =
+            of_keys.chain(holders.map(|(node, ..)| self.revisions.bytes(node.client_id()))).sum();
         if keys.len() <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX { Ok(()) } else { Err(TooManyKeys) }
     }
 
-    /// A revision counts toward the size of the keys, which bounds that of a trust list.
-    fn revision_bytes(&self, id: [u8; 8]) -> usize {
-        if self.key_revisions.contains_key(&id) { REVISION_BYTES } else { 0 }
+    /// Whether a key that has not expired has this name.
+    pub(in crate::authority) fn has_live_key(&self, name: &str, now: SystemTime) -> bool {
+        self.keys.iter().any(|entry| entry.name == name && entry.is_live(seconds(now)))
     }
 
-    /// Sets the limit of a key that has not expired. Returns the key's name and its previous limit, or `None` if there is
-    /// no such key.
-    pub(in crate::authority) fn set_key_limit(
+    /// Revises a key that has not expired. Returns it as it was, or `None` if there is no such key.
+    pub(in crate::authority) fn revise_key(
         &mut self,
         id: ApiKeyId,
-        limit: Option<KeyLimit>,
         now: SystemTime,
-    ) -> Option<(String, Option<KeyLimit>)> {
-        let now = seconds(now);
-        let is_live = |entry: &&mut Entry| entry.id == id.0 && entry.expires.is_none_or(|end| now < end);
-        let entry = self.keys.iter_mut().find(is_live)?;
-        let previous = self.key_revisions.get(&id.0).copied();
-        let before = previous.map_or_else(|| KeyLimit::of_whole(entry.rate, entry.burst), |it| it.limit);
-        self.key_revisions.insert(id.0, KeyRevision::next(id.0, previous.as_ref(), limit, now));
-        (entry.rate, entry.burst) = KeyLimit::to_whole(limit);
-        Some((entry.name.clone(), before))
+        revise: impl FnOnce(&mut Revisions, &ApiKey),
+    ) -> Option<ApiKeyRow> {
+        let entry = self.keys.iter().find(|entry| entry.id == id.0 && entry.is_live(seconds(now)))?;
+        let before = entry.row(&self.revisions, ApiKeyState::Live, seconds(now));
+        revise(&mut self.revisions, &entry.key());
+        self.apply_revisions();
+        Some(before)
+    }
+
+    /// Sets the policy of a certificate's holder, and returns the one before.
+    pub(in crate::authority) fn set_holder_policy(
+        &mut self,
+        (node, name): (NodeId, String),
+        policy: ClientPolicy,
+        now: SystemTime,
+    ) -> ClientPolicy {
+        let before = self.revisions.policy_of_holder(node).cloned().unwrap_or_default();
+        self.revisions.set_policy(node.client_id(), Some((node, name)), policy, seconds(now));
+        before
+    }
+
+    fn apply_revisions(&mut self) {
+        for entry in &mut self.keys {
+            let mut key = entry.key();
+            self.revisions.apply(&mut key);
+            *entry = Entry::new(&key, entry.created);
+        }
     }
 
     /// Revokes a key, or removes an expired one. Returns `None` if no key has this id.
     pub(in crate::authority) fn revoke_key(&mut self, id: ApiKeyId, now: SystemTime) -> Option<ApiKeyRow> {
         let at = self.keys.iter().position(|entry| entry.id == id.0)?;
         let entry = self.keys.remove(at);
-        let row = entry.row(ApiKeyState::Revoked);
+        let row = entry.row(&self.revisions, ApiKeyState::Revoked, seconds(now));
         let id = entry.id;
         let ends = entry.expires;
         self.revoked_keys.push(RevokedEntry { id, at: seconds(now), ends, entry: Some(entry) });
@@ -177,14 +208,17 @@ impl Registry {
     pub(in crate::authority) fn key_rows(&self, now: SystemTime) -> Vec<ApiKeyRow> {
         let now = seconds(now);
         let live = self.keys.iter().rev().map(|entry| {
-            let is_expired = entry.expires.is_some_and(|expires| expires <= now);
-            entry.row(if is_expired { ApiKeyState::Expired } else { ApiKeyState::Live })
+            entry.row(
+                &self.revisions,
+                if entry.is_live(now) { ApiKeyState::Live } else { ApiKeyState::Expired },
+                now,
+            )
         });
         let revoked =
             self.revoked_keys.iter().rev().filter(|revocation| now < revocation.at.saturating_add(DAY));
-        live.chain(
-            revoked.filter_map(|revocation| Some(revocation.entry.as_ref()?.row(ApiKeyState::Revoked))),
-        )
+        live.chain(revoked.filter_map(|revocation| {
+            Some(revocation.entry.as_ref()?.row(&self.revisions, ApiKeyState::Revoked, now))
+        }))
         .collect()
     }
 
@@ -192,8 +226,11 @@ impl Registry {
     pub(super) fn listed_keys(&self, now: u64) -> ListedKeys {
         let live = self.keys.iter().filter(|entry| !is_past(entry.expires, now));
         let revoked = self.revoked_keys.iter().filter(|revocation| !is_past(revocation.ends, now));
+        let (ids, mut revisions) =
+            (BTreeSet::from_iter(live.clone().map(|entry| entry.id)), self.revisions.clone());
+        revisions.retain(|id| ids.contains(id), |node| self.is_node_revoked(*node));
         ListedKeys {
-            revisions: key_limits::newest(live.clone().map(|entry| entry.id), [&self.key_revisions]),
+            revisions,
             live: live.map(|entry| (entry.id, entry.key())).collect(),
             revoked: revoked.map(|revocation| (revocation.id, revocation.to_wire())).collect(),
         }
@@ -220,13 +257,8 @@ impl Registry {
                 self.keys.push(Entry::new(key, None));
             }
         }
-        let ids = self.keys.iter().map(|entry| entry.id);
-        self.key_revisions = key_limits::newest(ids, [&self.key_revisions, &remote.revisions]);
-        for entry in &mut self.keys {
-            if let Some(revision) = self.key_revisions.get(&entry.id) {
-                (entry.rate, entry.burst) = KeyLimit::to_whole(revision.limit);
-            }
-        }
+        self.revisions.merge(&remote.revisions);
+        self.apply_revisions();
         self.prune_revoked_keys(now);
         self.enforce_key_limits(now);
     }
@@ -235,7 +267,7 @@ impl Registry {
     pub(super) fn has_same_keys(&self, remote: &ListedKeys, now: u64) -> bool {
         let ours = self.listed_keys(now);
         ours.live.keys().all(|id| remote.live.contains_key(id))
-            && ours.revisions.iter().all(|(id, revision)| Some(revision) <= remote.revisions.get(id))
+            && remote.revisions.covers(&ours.revisions)
             && ours.revoked.keys().all(|id| remote.revoked.contains_key(id))
             && remote.live.keys().all(|id| !ours.revoked.contains_key(id))
     }
@@ -254,7 +286,7 @@ impl Registry {
         let mut bytes = 0;
         let fits = |(id, key): (&[u8; 8], &ApiKey)| {
             count += 1;
-            bytes += bytes_of(&key.name, &key.models, &key.methods) + self.revision_bytes(*id);
+            bytes += bytes_of(&key.name, &key.models, &key.methods) + self.revisions.bytes(*id);
             (count <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX).then_some(*id)
         };
         let kept: Vec<[u8; 8]> = self.listed_keys(now).live.iter().map_while(fits).collect();
@@ -268,16 +300,7 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroU32;
-
     use super::*;
-
-    #[test]
-    fn the_longest_revision_has_the_bytes_that_it_is_counted_with() {
-        let limit = KeyLimit::new((u32::MAX, u32::MAX - 1).try_into().unwrap(), Some(NonZeroU32::MAX));
-        let revision = KeyRevision::next([1; 8], None, Some(limit), u64::MAX);
-        assert_eq!(rmp_serde::to_vec_named(&revision).unwrap().len(), REVISION_BYTES);
-    }
 
     #[test]
     fn no_key_has_more_bytes_in_a_list_than_it_is_counted_with() {

@@ -1,7 +1,7 @@
 //! Converges two CA hosts, each with its own registry, on one trust list.
 //!
-//! Revocations and API keys are only ever added, and a revocation by either host overrides the key. Of a key's
-//! limits, the newest revision wins. A host with entries
+//! Revocations and API keys are only ever added, and a revocation by either host overrides the key. Of a client's
+//! revisions, the newest wins. A host with entries
 //! that the other lacks publishes a higher number. If the contents are equal, the list with the higher number, and then
 //! the larger hash, is adopted unchanged, so that the hosts do not republish endlessly.
 

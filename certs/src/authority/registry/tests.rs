@@ -49,6 +49,7 @@ impl TestCa {
 
     fn token(&mut self, id: u8, lifetime: u64) -> bool {
         let token = NewToken {
+            policy: None,
             id: TokenId([id; 8]),
             key: [id; 32],
             role: Role::Node,

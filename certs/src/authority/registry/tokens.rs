@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use lineside_wire::{NodeId, Role};
+use lineside_wire::{ClientPolicy, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{CLOSED_TOKENS_MAX, DAY, OPEN_TOKENS_MAX, Registry, seconds};
@@ -27,6 +27,9 @@ pub(super) struct Entry {
     created: u64,
     expires: u64,
     end: Option<End>,
+    /// The policy of the client that joins, until it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    policy: Option<ClientPolicy>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +70,7 @@ pub(in crate::authority) struct NewToken {
     pub(in crate::authority) name: Option<String>,
     /// In seconds since 1970.
     pub(in crate::authority) expires: u64,
+    pub(in crate::authority) policy: Option<ClientPolicy>,
 }
 
 /// The reason why a token is rejected.
@@ -122,9 +126,9 @@ impl Registry {
         if open >= OPEN_TOKENS_MAX {
             return Err(TooManyTokens);
         }
-        let NewToken { id: TokenId(id), key, role, name, expires } = token;
+        let NewToken { id: TokenId(id), key, role, name, expires, policy } = token;
         let generation = self.issuing().number;
-        self.tokens.push(Entry { id, key, role, name, generation, created: now, expires, end: None });
+        self.tokens.push(Entry { id, key, role, name, generation, created: now, expires, end: None, policy });
         Ok(())
     }
 
@@ -154,6 +158,10 @@ impl Registry {
         }
     }
 
+    pub(in crate::authority) fn token_policy(&self, id: TokenId) -> Option<ClientPolicy> {
+        self.entry(id)?.policy.clone()
+    }
+
     pub(in crate::authority) fn is_used(&self, id: TokenId) -> bool {
         self.entry(id).is_some_and(|entry| matches!(entry.end, Some(End::Used(_))))
     }
@@ -178,7 +186,7 @@ impl Registry {
     pub(in crate::authority) fn use_token(&mut self, id: TokenId, used: Used) -> Result<(), TokenRefusal> {
         let entry = self.tokens.iter_mut().find(|entry| entry.id == id.0).ok_or(TokenRefusal::Unknown)?;
         match entry.end {
-            None => entry.end = Some(End::Used(used)),
+            None => (entry.end, entry.policy) = (Some(End::Used(used)), None),
             Some(_) => return Err(TokenRefusal::Used),
         }
         Ok(())

@@ -85,6 +85,7 @@ mod tests {
             role: Role::Client,
             name: None,
             lifetime: lineside_certs::TOKEN_LIFETIME,
+            policy: None,
         };
         let token = authority.create_token(&order, super::super::local_authority::now()).unwrap();
         // Nothing listens at this address: the command must fail before it dials.

@@ -135,6 +135,7 @@ pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
         attempt: 2,
         traceparent: None,
         priority: 1,
+        client_priority: lineside_wire::Priority::Normal,
         idempotency_key: Some("part-4711".into()),
         session: Some("belt-3".into()),
         session_owner: Vec::new(),

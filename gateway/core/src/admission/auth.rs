@@ -2,6 +2,7 @@
 //!
 //! A caller is identified by its certificate (QUIC, HTTPS), else by its API key, else by its address.
 
+mod account;
 mod credential;
 mod delegation;
 mod keyless;
@@ -22,22 +23,24 @@ use std::{
 use arc_swap::ArcSwap;
 use http::{HeaderMap, StatusCode};
 use lineside_balancer::Policy;
-use lineside_certs::{ApiKeyId, ApiKeyRow, Clock, PeerIdentity, Trust, roles};
+use lineside_certs::{ApiKeyId, Clock, ListedClient, PeerIdentity, Trust, UnknownPolicy, roles};
 use lineside_jobs::Owner;
-use lineside_wire::{ApiKey, Fault, FaultCode, KeyLimit, Role, method, time::unix_seconds};
+use lineside_wire::{ApiKey, ClientPolicy, Fault, FaultCode, Role, method, time::unix_seconds};
 use tokio::sync::watch;
 
 use super::{
     egress::Egress,
     limit::{Batch, ClientKey, Limiter, NameHasher, address_key, machine_key},
+    quota::Quotas,
     rejections::{Reason, RejectionCounters},
 };
 use crate::{
     config::{LiveConfig, ModelControl},
     errors::{Rejection, shown_name},
 };
+pub use account::{Account, Terms};
 use credential::Credential;
-pub use delegation::{Delegation, KeyRequest};
+pub use delegation::Delegation;
 use keyless::Sender;
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
@@ -46,6 +49,7 @@ use parking_lot::Mutex;
 pub use permission::Permission;
 use permission::UI_ACTIONS;
 pub(crate) use ring::KeyRing;
+pub use scope::redact_members;
 pub use sessions::{CODE_LIFETIME, SESSION_LIFETIME};
 
 /// The error code for a missing or invalid key.
@@ -64,6 +68,8 @@ pub struct Caller {
     /// The caller's address. Behind a trusted proxy, the address that the proxy forwards.
     pub address: IpAddr,
     pub who: Who,
+    /// The policy of a key, or of a certificate that has one.
+    pub account: Option<Arc<Account>>,
     /// The key under which the rate limits charge the caller.
     pub charged: ClientKey,
     /// Set while the caller sends a batch, whose calls the rate limits admit as one request.
@@ -113,6 +119,7 @@ pub struct Auth {
     /// The clock for key expiry. It is never earlier than the build time.
     clock: Clock,
     pub keys: Arc<ArcSwap<KeyRing>>,
+    pub quotas: Quotas,
     /// The number of key lists that have been set; 0 before the first.
     pub keys_changed: watch::Sender<u64>,
     /// Serialises key updates, since each carries over the rate limit state of the previous one.
@@ -138,6 +145,7 @@ impl Auth {
             config,
             clock,
             keys: Arc::default(),
+            quotas: Quotas::default(),
             keys_changed: watch::Sender::new(0),
             updating: Mutex::default(),
             login: Logins::default(),
@@ -148,32 +156,24 @@ impl Auth {
         }
     }
 
-    /// Replaces the API keys by those of a trust list, immediately and for open connections too. A key with its own rate
-    /// limit keeps its usage while that limit is unchanged.
+    /// Replaces the keys and policies by those of a trust list, immediately and for open connections too. A client with
+    /// its own rate limit keeps its usage while that limit is unchanged.
     ///
     /// Call this at startup and whenever the trust list changes. No key is valid before the first call. If each list is
     /// applied promptly, a revocation or an update reaches every gateway within five seconds.
     pub fn set_trust(&self, trust: &Trust) {
-        self.install_keys(trust.keys().iter().map(|key| (key.clone(), trust.key_limit(key))));
+        self.set_clients(trust.clients());
     }
 
-    /// Replaces the API keys by some that come from no trust list, and therefore have whole rates.
+    /// Replaces the clients by keys that come from no trust list.
     pub fn set_keys(&self, keys: Vec<ApiKey>) {
-        let with_limit = |key: ApiKey| {
-            let limit = KeyLimit::of_whole(key.rate, key.burst);
-            (key, limit)
-        };
-        self.install_keys(keys.into_iter().map(with_limit));
+        self.set_clients(keys.into_iter().map(ListedClient::from));
     }
 
-    /// Returns the limit of a key's own that this gateway applies.
-    pub fn key_limit(&self, row: &ApiKeyRow) -> Option<KeyLimit> {
-        self.keys.load().limit(row.id.0, KeyLimit::of_whole(row.rate, row.burst))
-    }
-
-    fn install_keys(&self, keys: impl Iterator<Item = (ApiKey, Option<KeyLimit>)>) {
+    /// Replaces the clients.
+    pub fn set_clients(&self, clients: impl IntoIterator<Item = ListedClient>) {
         let _guard = self.updating.lock();
-        let next = KeyRing::new(keys, &self.keys.load());
+        let next = KeyRing::new(clients, &self.keys.load(), &self.quotas);
         self.keys.store(Arc::new(next));
         self.keys_changed.send_modify(|changes| *changes += 1);
     }
@@ -208,24 +208,38 @@ impl Auth {
         let (key, name) = match Credential::of(headers) {
             Credential::Key(text) => {
                 let key = self.keys.load().find(text, unix_seconds(self.clock.now()));
-                let key = key.or_else(|| self.find_login(text, origin, headers));
+                let key = key.or_else(|| self.find_login(text, origin, headers).map(with_account));
                 (Some(key.ok_or_else(|| self.reject_key(address, INVALID_KEY))?), None)
             }
             Credential::Malformed => return Err(self.reject_key(address, MALFORMED_KEY)),
             Credential::Name(name) => (None, Some(name)),
             Credential::None => (None, None),
         };
-        let (charged, who) = match (&origin.certificate, key) {
-            (Some(peer), _) => (ClientKey::Peer(peer.node), Who::Certificate(Arc::clone(peer))),
-            (None, Some(key)) => (ClientKey::Key(*key.id), Who::Key(key)),
+        let (charged, who, account) = match (&origin.certificate, key) {
+            (Some(peer), _) => {
+                (ClientKey::Peer(peer.node), Who::Certificate(Arc::clone(peer)), self.account_of(peer)?)
+            }
+            (None, Some((key, account))) => (ClientKey::Key(*key.id), Who::Key(key), Some(account)),
             (None, None) => {
                 sender.admit(headers, &config).inspect_err(|_| self.rejections.caller(Reason::NoKey))?;
                 let address = machine_key(address);
                 let named = |name| ClientKey::Name { name: self.names.hash_at(name, address), address };
-                (name.map_or(ClientKey::Address(address), named), Who::Anonymous(sender.owner(name, headers)))
+                (
+                    name.map_or(ClientKey::Address(address), named),
+                    Who::Anonymous(sender.owner(name, headers)),
+                    None,
+                )
             }
         };
-        Ok(Caller { address, who, charged, batch: None, is_peer: false, egress: Egress::of(headers) })
+        Ok(Caller {
+            address,
+            who,
+            account,
+            charged,
+            batch: None,
+            is_peer: false,
+            egress: Egress::of(headers),
+        })
     }
 
     /// Passes on a caller, unless it has no credential but a key in its query, where none is read.
@@ -246,6 +260,7 @@ impl Auth {
         Caller {
             address,
             who: Who::Anonymous(sender.owner(None, headers)),
+            account: None,
             charged: ClientKey::Address(machine_key(address)),
             batch: None,
             is_peer: false,
@@ -254,15 +269,40 @@ impl Auth {
     }
 
     /// Returns the caller of a QUIC connection.
-    pub fn peer(&self, peer: &Arc<PeerIdentity>, address: IpAddr) -> Caller {
-        let charged = ClientKey::Peer(peer.node);
-        Caller {
+    ///
+    /// # Errors
+    /// Its policy has not reached this gateway.
+    pub fn peer(&self, peer: &Arc<PeerIdentity>, address: IpAddr) -> Result<Caller, Fault> {
+        Ok(Caller {
             address,
             who: Who::Certificate(Arc::clone(peer)),
-            charged,
+            account: self.account_of(peer)?,
+            charged: ClientKey::Peer(peer.node),
             batch: None,
             is_peer: true,
             egress: Egress::default(),
+        })
+    }
+
+    /// Returns the caller on whose behalf a job runs; `None` if its key is no longer valid.
+    pub fn job_owner(&self, owner: Owner) -> Option<Caller> {
+        let internal = Caller::internal(owner, false);
+        match owner {
+            Owner::Key(id) => {
+                let (key, account) = self.key_with_account(id)?;
+                Some(Caller { who: Who::Key(key), account: Some(account), ..internal })
+            }
+            Owner::Certificate(node) => {
+                Some(Caller { account: self.keys.load().of_holder(node), ..internal })
+            }
+            Owner::Loopback | Owner::Keyless(_) => Some(internal),
+        }
+    }
+
+    fn account_of(&self, peer: &PeerIdentity) -> Result<Option<Arc<Account>>, Fault> {
+        match (peer.role == Role::Client).then(|| self.keys.load().of_holder(peer.node)).flatten() {
+            None if peer.is_issued_with_policy() => Err(UnknownPolicy.into()),
+            account => Ok(account),
         }
     }
 
@@ -321,18 +361,26 @@ impl Auth {
         allowed.flat_map(Permission::methods).copied().collect()
     }
 
-    /// Whether the caller's key is still valid. A WebSocket or a stream can outlive its key.
+    /// Whether the caller's credential still stands for what it did. A WebSocket or a stream can outlive its key, or be
+    /// older than the policy of its certificate.
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
         match &caller.who {
             Who::Key(key) => self.keys.load().has(key, unix_seconds(self.clock.now())) || self.is_login(key),
+            Who::Certificate(peer) if peer.role == Role::Client && caller.account.is_none() => {
+                self.keys.load().of_holder(peer.node).is_none()
+            }
             Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => true,
         }
     }
 
     /// The key with this id, if it is valid now.
     pub fn key_of(&self, id: [u8; 8]) -> Option<Arc<ApiKey>> {
+        self.key_with_account(id).map(|(key, _)| key)
+    }
+
+    fn key_with_account(&self, id: [u8; 8]) -> Option<(Arc<ApiKey>, Arc<Account>)> {
         let now = unix_seconds(self.clock.now());
-        self.keys.load().get(id, now).or_else(|| self.login.get(id, now))
+        self.keys.load().get(id, now).or_else(|| self.login.get(id, now).map(with_account))
     }
 
     fn check_permission(
@@ -372,10 +420,20 @@ impl Auth {
             Who::Key(_) if matches!(permission, Permission::AllJobs | Permission::Stations) && caller.is_scoped() => {
                 denied(format!("{} is not allowed for a key that is limited to some models", permission.name()))
             }
-            Who::Key(key) => check_key(key, permission, model),
+            Who::Key(_) => Ok(()),
+            Who::Certificate(_) if !self.is_valid(caller) => {
+                denied("the certificate got a policy after this connection was opened; open another one".to_owned())
+            }
             Who::Certificate(_) if control == ModelControl::Open && !permission.is_operator_only() => Ok(()),
             Who::Certificate(peer) => check_role(peer.role, permission),
+        }?;
+        let Some(account) = &caller.account else { return Ok(()) };
+        // A QUIC client finds the gateways in the member list.
+        if caller.is_peer && permission == Permission::Cluster {
+            return Ok(());
         }
+        let key = matches!(caller.who, Who::Key(_)).then_some(ApiKeyId(account.id));
+        check_policy(&account.terms().policy, (&account.name, key), permission, model)
     }
 
     /// Counts an invalid key, and returns its rejection.
@@ -397,29 +455,39 @@ impl Auth {
     }
 }
 
-/// Checks a key's methods and models. A listing names no model, and is filtered by the key's scope instead.
-fn check_key(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
-    let name = &key.name;
-    let id = ApiKeyId(*key.id);
-    if !permission.methods().iter().any(|method| key.methods.allows(method)) {
-        return denied(format!(
-            "the API key {name:?} ({id}) may not call {0}: it may call {1}; on the CA host: lineside keys \
-             create --name {name:?} --method {0}",
-            permission.name(),
-            key.methods.patterns.join(", "),
-        ));
-    }
-    match model {
-        Some(model) if !key.may_use(model) => {
-            let model = shown_name(model);
-            denied(format!(
-                "the API key {name:?} ({id}) may not use the model {model:?}: it may use {}; on the CA host: \
-                 lineside keys create --name {name:?} --model {model:?}",
-                key.models.join(", "),
-            ))
-        }
-        Some(_) | None => Ok(()),
-    }
+fn with_account(login: Arc<ApiKey>) -> (Arc<ApiKey>, Arc<Account>) {
+    let account = Account::of_login(&login);
+    (login, account)
+}
+
+/// Checks the methods and models of a key, or of a certificate if there is no `key`. A listing names no model, and is
+/// filtered by the scope instead.
+///
+/// # Errors
+/// `PERMISSION_DENIED`, naming what the client lacks.
+pub fn check_policy(
+    policy: &ClientPolicy,
+    (name, key): (&str, Option<ApiKeyId>),
+    permission: Permission,
+    model: Option<&str>,
+) -> Result<(), Fault> {
+    let (lack, flag) = if !permission.methods().iter().any(|method| policy.methods.allows(method)) {
+        (
+            format!("call {}: it may call {}", permission.name(), policy.methods.patterns.join(", ")),
+            "--method",
+        )
+    } else if let Some(model) = model.filter(|model| !policy.may_use(model)) {
+        (format!("use the model {:?}: it may use {}", shown_name(model), policy.models.join(", ")), "--model")
+    } else {
+        return Ok(());
+    };
+    let (client, command) = match key {
+        Some(id) => (format!("the API key {name:?} ({id})"), "keys"),
+        None => (format!("the certificate {name:?}"), "certs"),
+    };
+    denied(format!(
+        "{client} may not {lack}; {flag} of `lineside {command} update` on the CA host changes that"
+    ))
 }
 
 fn check_role(role: Role, permission: Permission) -> Result<(), Fault> {

@@ -10,11 +10,13 @@ use std::{
     },
 };
 
-use lineside_wire::{Fault, FaultCode};
+use arc_swap::ArcSwap;
+use lineside_wire::{Fault, FaultCode, Priority};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
+    auth::KeyRing,
     limit::{Client, ClientKey, Overload, Shares, address_key, network_key},
     rejections::RejectionCounters,
 };
@@ -25,6 +27,9 @@ const OVERLOAD_RETRY_MS: u64 = 500;
 
 /// Permits beyond `in_flight_max` for the models in `line_models`.
 const LINE_PERMITS: usize = 16;
+
+/// Clients of high priority have further permits: one for so many of `in_flight_max`.
+const HIGH_PERMITS_DIVISOR: usize = 4;
 
 /// The open requests and connections, for the metrics.
 #[derive(Clone, Default)]
@@ -39,6 +44,9 @@ pub struct Capacity {
     in_flight: Shares,
     /// How many of the [`LINE_PERMITS`] are in use.
     line_in_flight: AtomicUsize,
+    /// The permits that clients of high priority get when they are denied an ordinary one.
+    high_in_flight: Shares,
+    keys: Arc<ArcSwap<KeyRing>>,
     connections: AtomicUsize,
     /// Connections by address: at most one entry per connection. Locked when one opens or closes.
     by_address: Mutex<HashMap<u128, usize>>,
@@ -51,11 +59,14 @@ pub struct Capacity {
 impl Capacity {
     pub(crate) fn new(
         config: LiveConfig,
+        keys: Arc<ArcSwap<KeyRing>>,
         gauges: CapacityGauges,
         rejections: Arc<RejectionCounters>,
     ) -> Arc<Self> {
         let in_flight = Shares::new(config.get().in_flight_max);
         Arc::new(Self {
+            high_in_flight: Shares::new(config.get().in_flight_max.div_ceil(HIGH_PERMITS_DIVISOR)),
+            keys,
             config,
             in_flight,
             line_in_flight: AtomicUsize::new(0),
@@ -82,14 +93,21 @@ impl Capacity {
         client: ClientKey,
         model: impl FnOnce() -> Option<&'a str>,
     ) -> Result<Permit, Fault> {
-        let client = self.share_key(client);
-        let client = match self.in_flight.try_acquire(client) {
-            Ok(()) => Some(client),
-            Err(_) if self.is_line(model()) && take(&self.line_in_flight, LINE_PERMITS) => None,
+        let share = self.share_key(client);
+        let kind = match self.in_flight.try_acquire(share) {
+            Ok(()) => PermitKind::Ordinary(share),
+            Err(_) if self.is_line(model()) && take(&self.line_in_flight, LINE_PERMITS) => PermitKind::Line,
+            Err(_) if self.is_high(client) && self.high_in_flight.try_acquire(share).is_ok() => {
+                PermitKind::High(share)
+            }
             Err(overload) => return Err(self.overload(overload)),
         };
         self.gauges.in_flight.inc();
-        Ok(Permit { capacity: Arc::clone(self), client })
+        Ok(Permit { capacity: Arc::clone(self), kind })
+    }
+
+    fn is_high(&self, client: ClientKey) -> bool {
+        self.keys.load().priority(client) == Priority::High
     }
 
     /// Whether the settings give this model line priority.
@@ -97,10 +115,11 @@ impl Capacity {
         model.is_some_and(|model| self.config.get().line_models.iter().any(|name| name == model))
     }
 
-    fn release(&self, client: Option<Client>) {
-        match client {
-            Some(client) => self.in_flight.release(client),
-            None => _ = self.line_in_flight.fetch_sub(1, Ordering::Relaxed),
+    fn release(&self, kind: PermitKind) {
+        match kind {
+            PermitKind::Ordinary(client) => self.in_flight.release(client),
+            PermitKind::High(client) => self.high_in_flight.release(client),
+            PermitKind::Line => _ = self.line_in_flight.fetch_sub(1, Ordering::Relaxed),
         }
         self.gauges.in_flight.dec();
     }
@@ -120,7 +139,11 @@ impl Capacity {
         if self.in_flight.is_uncontended() || self.is_line(model()) {
             return Ok(());
         }
-        self.in_flight.has_room(self.share_key(client)).map_err(|overload| self.overload(overload))
+        let share = self.share_key(client);
+        match self.in_flight.has_room(share) {
+            Err(_) if self.is_high(client) && self.high_in_flight.has_room(share).is_ok() => Ok(()),
+            room => room.map_err(|overload| self.overload(overload)),
+        }
     }
 
     /// The client whose share of the permits a request uses. An unverified client also counts for its network.
@@ -200,13 +223,20 @@ fn take(taken: &AtomicUsize, max: usize) -> bool {
 /// One of the gateway's `in_flight_max` requests, released when dropped.
 pub struct Permit {
     capacity: Arc<Capacity>,
-    /// `None` for one of the [`LINE_PERMITS`].
-    client: Option<Client>,
+    kind: PermitKind,
+}
+
+#[derive(Clone, Copy)]
+enum PermitKind {
+    Ordinary(Client),
+    High(Client),
+    /// One of the [`LINE_PERMITS`].
+    Line,
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.capacity.release(self.client);
+        self.capacity.release(self.kind);
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) use batch::Batch;
 use exchange::DELAY_MAX;
 pub use exchange::EXCHANGE_INTERVAL;
 pub(crate) use exchange::Exchange;
-pub use live::RateLimits;
+pub use live::{RateLimits, SavedBucket};
 pub(crate) use names::NameHasher;
 pub use report::{Allowance, Allowances, RateLimited};
 pub use shares::Client;
@@ -157,7 +157,7 @@ impl Limiter {
         Self::with_clock(limit, quota(rate, burst), CLIENTS_MAX, TokioClock)
     }
 
-    /// Creates the limiter for API keys with this limit of their own.
+    /// Creates the limiter for clients with this limit of their own.
     pub(crate) fn for_key(limit: KeyLimit) -> Self {
         let quota = Quota::with_period(limit.rate.interval().max(Duration::from_nanos(1)));
         let quota = quota.expect("the period is not zero").allow_burst(limit.burst_size());
@@ -285,12 +285,27 @@ impl<C: Clock + Clone> Limiter<C> {
         self.limiter.retain_recent();
     }
 
+    /// Returns the time until the bucket of `client` is full.
+    fn full_in(&self, client: ClientKey) -> Duration {
+        self.store.full_at(client).saturating_sub(self.elapsed())
+    }
+
+    /// Sets the time until the bucket of `client` is full, within what a wrong clock could not make worse.
+    fn restore(&self, client: ClientKey, full_in: Duration) {
+        let longest = self.replenish_time(self.quota.burst_size().get().into()) + DEBT_MAX;
+        self.store.set_full_at(client, self.elapsed() + full_in.min(longest));
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.clock.now().duration_since(self.start).into()
+    }
+
     /// Charges a cluster bucket with `count` tokens that a gateway admitted within the last `age`.
     fn charge_cluster(&self, bucket: Bucket, count: u64, age: Duration) {
         // Usage that may be older than `DELAY_MAX` is discounted by what was replenished in the excess time.
         let cost = self.replenish_time(count).saturating_sub(age.saturating_sub(DELAY_MAX));
         let ahead_max = self.replenish_time(self.quota.burst_size().get().into()) + DEBT_MAX + DELAY_MAX;
-        let now = Duration::from(self.clock.now().duration_since(self.start));
+        let now = self.elapsed();
         self.store.charge_cluster(bucket, |full_at| (full_at.max(now) + cost).min(now + ahead_max));
     }
 

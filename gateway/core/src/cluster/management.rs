@@ -1,10 +1,12 @@
 //! Management of API keys and model versions, and the load of the machines.
 
+use crate::usage::{UsageQuery, UsageReport};
+
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey};
 use lineside_diagnosis::redundancy::MachineLosses;
 use lineside_wire::{
-    DesiredResult, Fault, FaultCode, KeyLimit, ModelName, ModelVersion, NodeId, RollbackParams,
+    ClientPolicy, DesiredResult, Fault, FaultCode, ModelName, ModelVersion, NodeId, RollbackParams,
     RollbackResult,
 };
 use serde::{Deserialize, Serialize};
@@ -27,8 +29,8 @@ pub trait Management: Sync {
     /// Creates a key that expires at `end` at the latest, in seconds since 1970.
     fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey>;
 
-    /// Sets the rate limit of a key. `None` gives it the gateway's.
-    fn update_key(&self, _id: ApiKeyId, _limit: Option<KeyLimit>, _by: String) -> FaultFuture<'_, ()> {
+    /// Replaces the policy of a key.
+    fn update_key(&self, _id: ApiKeyId, _policy: ClientPolicy, _by: String) -> FaultFuture<'_, ()> {
         unsupported("this gateway cannot update keys")
     }
 
@@ -51,6 +53,18 @@ pub trait Management: Sync {
 
     /// Returns a reading of each member that responds by the deadline.
     fn readings(&self, deadline: Instant) -> BoxFuture<'_, Vec<Reading>>;
+
+    /// Returns the usage at every other gateway that ran in the query's time, by its name; `None` if it does not respond.
+    ///
+    /// # Errors
+    /// A gateway has too many rows.
+    fn usage_elsewhere(
+        &self,
+        _query: UsageQuery,
+        _deadline: Instant,
+    ) -> FaultFuture<'_, Vec<(String, Option<UsageReport>)>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Returns what the cluster would lack without each member. `now` is in seconds since 1970.
     fn redundancy(&self, _deadline: Instant, _now: u64) -> BoxFuture<'_, Vec<MachineLosses>> {

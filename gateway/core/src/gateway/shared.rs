@@ -41,6 +41,7 @@ use crate::{
         tls::WebTls,
     },
     turns::Turns,
+    usage::UsageLog,
 };
 
 /// The components of one gateway, shared by all its shards for HTTP and QUIC. No component refers back to this struct.
@@ -63,6 +64,7 @@ pub struct Shared {
     pub(crate) conversations: Conversations,
     pub turns: Turns,
     pub metrics: Metrics,
+    pub usage: UsageLog,
     pub tracer: Arc<Tracer>,
     /// The last requests, which the web UI shows.
     pub recent: Recent,
@@ -90,22 +92,34 @@ impl Shared {
     #[must_use]
     pub fn with(config: GatewayConfig, tls: Option<Arc<WebTls>>, clock: Clock) -> Arc<Self> {
         let (config, metrics) = (LiveConfig::new(config), Metrics::default());
+        let node_names = Arc::<NodeNames>::default();
         let (names, rejections) = (NameHasher::new(config.clone()), || Arc::clone(&metrics.rejections));
         let auth = Auth::new(config.clone(), clock.clone(), names.clone(), rejections());
         let bodies = MemoryBudget::new(config.get().bodies_bytes_max);
         Arc::new(Self {
             limits: RateLimits::new(config.clone(), Arc::clone(&auth.keys), names, rejections()),
-            capacity: Capacity::new(config.clone(), metrics.capacity.clone(), rejections()),
+            capacity: Capacity::new(
+                config.clone(),
+                Arc::clone(&auth.keys),
+                metrics.capacity.clone(),
+                rejections(),
+            ),
             routing: Routing::new(config.clone(), clock.clone()),
-            tracer: Arc::new(Tracer::new(config.clone(), clock.clone(), metrics.spans_dropped.clone())),
+            tracer: Arc::new(Tracer::new(
+                config.clone(),
+                clock.clone(),
+                Arc::clone(&node_names),
+                metrics.spans_dropped.clone(),
+            )),
             regions: Arc::default(),
             timeouts: Arc::default(),
             conversations: Conversations::default(),
             turns: Turns::default(),
+            usage: UsageLog::default(),
             recent: Recent::default(),
             access_log: AccessLog::default(),
             audit_log: std::sync::OnceLock::new(),
-            names: Arc::default(),
+            names: node_names,
             observers: Observers::default(),
             virtual_ip: VirtualIp::default(),
             reloading: Mutex::default(),
@@ -151,10 +165,12 @@ impl Shared {
         cost: Cost<'_>,
         left: &mut Allowances,
     ) -> Result<(), RateLimited> {
-        let known = |name: &str| {
-            cluster.models().iter().any(|model| model.name.as_str() == name) || self.routing.covers(name)
-        };
-        self.limits.charge(known, caller, cost, left)
+        self.limits.charge(|name| self.has_model(cluster, name), caller, cost, left)
+    }
+
+    /// Whether the cluster has a model of this name, or a route covers it.
+    pub fn has_model(&self, cluster: &dyn Cluster, name: &str) -> bool {
+        cluster.models().iter().any(|model| model.name.as_str() == name) || self.routing.covers(name)
     }
 
     /// The shared memory that a request from this address may use.

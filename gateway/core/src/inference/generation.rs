@@ -7,7 +7,11 @@
 //! The timeout applies until the first token, and then between tokens: the length of a completion is not known in
 //! advance, and `max_tokens` bounds it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -20,6 +24,7 @@ use tokio::time::Instant;
 
 use super::{
     Envelope, Inference, images,
+    meter::{self, GenerationMeter},
     options::{GenerationOptions, Prompt},
     reasoning::ReasoningFilter,
     routed_text::RoutedText,
@@ -169,6 +174,7 @@ pub struct Generation {
     begun: Instant,
     /// The conversation and its response so far, if a later request may continue it.
     conversation: Option<(Conversation, String)>,
+    meter: GenerationMeter,
     _permit: Option<Permit>,
     _pending: Pending,
     _edge: Option<EdgeCall>,
@@ -251,6 +257,7 @@ impl Inference<'_> {
             is_job: self.envelope.requester.is_job(),
             timeout: shorter(timeout, left),
             context: self.context(None),
+            is_counted: AtomicBool::new(false),
         })
     }
 }
@@ -264,6 +271,8 @@ pub struct Generations {
     is_job: bool,
     timeout: Option<Duration>,
     context: CallContext,
+    /// Whether a generation has counted as the request.
+    is_counted: AtomicBool,
 }
 
 impl Generations {
@@ -278,6 +287,8 @@ impl Generations {
             let permit = self.needs_permit.then(|| shared.capacity.enter(self.caller.charged)).transpose()?;
             let GenerationRequest { params, prompt, conversation, rows, filter } = request;
             let has_images = images::has_images(&prompt)?;
+            let (requests, prompt_bytes) = (u64::from(!self.is_counted.swap(true, Relaxed)), prompt.len());
+            let mut reservation = meter::reserve(shared, &self.caller, requests).await?;
             let (timeout, context) = (self.timeout, self.context.clone());
             let config = shared.config();
             let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
@@ -315,6 +326,7 @@ impl Generations {
                 }
             };
             let (mut stream, source, edge) = started.map_err(|mut error| {
+                reservation.settle(meter::of_failure(&error.fault));
                 name_timeout(&mut error.fault, REQUEST_TIMEOUT);
                 error.count(shared, &model, route.is_some());
                 error
@@ -322,6 +334,9 @@ impl Generations {
             // Only the model's own nodes keep its KV cache.
             let conversation =
                 conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
+            // The bytes of an image are no tokens.
+            let prompt = (&model, if has_images { 0 } else { prompt_bytes });
+            let meter = GenerationMeter::new((shared, &self.caller), prompt, (requests, reservation), begun);
             let first = stream.next().await.transpose();
             Ok(Generation {
                 stream,
@@ -333,6 +348,7 @@ impl Generations {
                 model,
                 begun,
                 conversation: conversation.map(|conversation| (conversation, String::new())),
+                meter,
                 _permit: permit,
                 _pending: pending,
                 _edge: edge,
@@ -373,6 +389,7 @@ impl Generation {
         };
         match next {
             Ok(Some(item)) => {
+                self.meter.count(&item);
                 if let Some((_, response)) = &mut self.conversation {
                     response.push_str(&item.text);
                 }

@@ -210,9 +210,9 @@ impl UpstreamRow {
         };
         let BudgetStatus { limits, used, left, problem, .. } = budget;
         let budgets = [
-            ("requests", limits.requests_per_day, used.requests, left.requests),
-            ("bytes", limits.bytes_per_day, used.bytes, left.bytes),
-            ("tokens", limits.tokens_per_day, used.tokens, left.tokens),
+            ("requests", limits.requests, used.requests, left.requests),
+            ("bytes", limits.bytes, used.bytes, left.bytes),
+            ("tokens", limits.tokens, used.tokens, left.tokens),
         ];
         let budgets = budgets.into_iter().filter_map(|(unit, limit, used, left)| {
             Some(BudgetRow { unit: unit.to_owned(), limit: limit?, used, left })
@@ -276,7 +276,7 @@ fn uses(routes: &[RouteRow], upstream: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use lineside_gateway_upstream::{budget::Usage, config::BudgetConfig};
+    use lineside_gateway_upstream::budget::{Limits, Usage};
 
     use super::*;
 
@@ -306,8 +306,8 @@ mod tests {
             ..UpstreamConfig::default()
         };
         let budget = BudgetStatus {
-            limits: BudgetConfig { bytes_per_day: Some(90), ..BudgetConfig::default() },
-            used: Usage { requests: 1, bytes: 20, tokens: 3 },
+            limits: Limits { bytes: Some(90), ..Limits::default() },
+            used: Usage { requests: 1, bytes: 20, tokens: 3, compute_us: 0 },
             left: Usage { bytes: 25, ..Usage::default() },
             ..BudgetStatus::default()
         };

@@ -15,6 +15,7 @@ pub mod otlp;
 
 use std::{
     fmt::{Display, Formatter},
+    sync::Arc,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
@@ -28,7 +29,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::recent::RequestRecord;
-use crate::{config::LiveConfig, errors};
+use crate::{config::LiveConfig, errors, flight::attempts::NodeNames};
 
 /// The capacity of the span queue: one second's worth on a busy gateway, and about a megabyte.
 const QUEUE_MAX: usize = 4_096;
@@ -124,6 +125,7 @@ pub(crate) struct CallSpan {
 pub struct Tracer {
     config: LiveConfig,
     clock: Clock,
+    names: Arc<NodeNames>,
     /// Spans that did not reach the collector.
     dropped: Counter,
     spans: mpsc::Sender<Span>,
@@ -133,11 +135,12 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    pub(crate) fn new(config: LiveConfig, clock: Clock, dropped: Counter) -> Self {
+    pub(crate) fn new(config: LiveConfig, clock: Clock, names: Arc<NodeNames>, dropped: Counter) -> Self {
         let (spans, receiver) = mpsc::channel(QUEUE_MAX);
         Self {
             config,
             clock,
+            names,
             dropped,
             spans,
             receiver: Mutex::new(Some(receiver)),
@@ -211,6 +214,14 @@ impl Tracer {
             ("http.response.status_code", Attribute::Number(record.status.into())),
         ];
         attributes.extend(record.model.clone().map(|model| (MODEL, Attribute::Text(model))));
+        let client = record.client.clone().unwrap_or_default();
+        let texts = [
+            ("lineside.client", client.name),
+            ("lineside.client_id", client.id),
+            ("client.address", client.address.map(|address| address.to_string())),
+            (NODE_NAME, record.node.and_then(|node| self.names.of(node))),
+        ];
+        attributes.extend(texts.into_iter().filter_map(|(name, text)| Some((name, Attribute::Text(text?)))));
         if let Some(source) = &record.source {
             attributes.push(("lineside.source", Attribute::Text(source.name.clone())));
             attributes.extend(
@@ -238,7 +249,7 @@ impl Tracer {
         let node = report.node;
         let queued = Duration::from_micros(report.queue_us);
         let ran = Duration::from_micros(report.run_us);
-        let call = span.finish(Some(node), report.attempts, None);
+        let call = self.finish(span, Some(node), report.attempts, None);
         // The remaining time was spent on the network, half in each direction.
         let one_way = call.took.saturating_sub(queued + ran) / 2;
         let at_node = |kind, start, took| Span {
@@ -249,7 +260,12 @@ impl Tracer {
             start,
             took,
             error: None,
-            attributes: call.attributes.iter().filter(|(name, _)| *name == MODEL).cloned().collect(),
+            attributes: call
+                .attributes
+                .iter()
+                .filter(|(name, _)| [MODEL, NODE_NAME].contains(name))
+                .cloned()
+                .collect(),
         };
         let loading = Duration::from_micros(report.model_load_us.into()).min(queued);
         let load = (!loading.is_zero()).then(|| at_node(Kind::Load, call.start + one_way, loading));
@@ -261,22 +277,52 @@ impl Tracer {
 
     /// Ends the span of a generation at its first token.
     pub(crate) fn traced_text(&self, span: CallSpan, node: NodeId, attempts: u8) {
-        self.send(span.finish(Some(node), attempts, None));
+        self.send(self.finish(span, Some(node), attempts, None));
     }
 
     /// Ends the span of a failed call.
     pub(crate) fn traced_failure(&self, span: CallSpan, error: &CallError, fault: &Fault) {
         let message = errors::status(fault.code).is_server_error().then(|| fault.message.clone());
         let failure = (fault.code.name().to_owned(), message.unwrap_or_default());
-        self.send(span.finish(error.node(), error.attempts(), Some(failure)));
+        self.send(self.finish(span, error.node(), error.attempts(), Some(failure)));
     }
 
     /// Ends the span of a call to an upstream. Its error may quote the request, so only the code is sent.
     pub(crate) fn traced_upstream(&self, span: CallSpan, upstream: &str, error: Option<&UpstreamError>) {
-        let mut span =
-            span.finish(None, 1, error.map(|error| (error.fault.code.name().to_owned(), String::new())));
+        let mut span = self.finish(
+            span,
+            None,
+            1,
+            error.map(|error| (error.fault.code.name().to_owned(), String::new())),
+        );
         span.attributes.push(("lineside.upstream", Attribute::Text(upstream.to_owned())));
         self.send(span);
+    }
+
+    fn finish(
+        &self,
+        span: CallSpan,
+        node: Option<NodeId>,
+        attempts: u8,
+        error: Option<(String, String)>,
+    ) -> Span {
+        let mut attributes = vec![
+            (MODEL, Attribute::Text(span.model)),
+            ("lineside.attempts", Attribute::Number(attempts.into())),
+        ];
+        attributes.extend(node.map(|node| ("lineside.node", Attribute::Text(node.to_string()))));
+        attributes
+            .extend(node.and_then(|node| self.names.of(node)).map(|name| (NODE_NAME, Attribute::Text(name))));
+        Span {
+            context: span.context,
+            parent: Some(span.parent),
+            kind: Kind::Call,
+            at: None,
+            start: span.start,
+            took: span.begun.elapsed(),
+            error,
+            attributes,
+        }
     }
 
     fn send(&self, span: Span) {
@@ -289,25 +335,8 @@ impl Tracer {
 /// The attribute with the model's name.
 const MODEL: &str = "lineside.model";
 
-impl CallSpan {
-    fn finish(self, node: Option<NodeId>, attempts: u8, error: Option<(String, String)>) -> Span {
-        let mut attributes = vec![
-            (MODEL, Attribute::Text(self.model)),
-            ("lineside.attempts", Attribute::Number(attempts.into())),
-        ];
-        attributes.extend(node.map(|node| ("lineside.node", Attribute::Text(node.to_string()))));
-        Span {
-            context: self.context,
-            parent: Some(self.parent),
-            kind: Kind::Call,
-            at: None,
-            start: self.start,
-            took: self.begun.elapsed(),
-            error,
-            attributes,
-        }
-    }
-}
+/// The attribute with the name of the node that was called.
+const NODE_NAME: &str = "lineside.node_name";
 
 #[cfg(test)]
 mod tests {
@@ -321,7 +350,7 @@ mod tests {
     fn tracer(traces: bool) -> Tracer {
         let traces = traces.then(|| "http://127.0.0.1:4318".to_owned());
         let config = LiveConfig::new(GatewayConfig { traces, ..GatewayConfig::default() });
-        Tracer::new(config, Clock::system(), Counter::default())
+        Tracer::new(config, Clock::system(), Arc::default(), Counter::default())
     }
 
     fn spans(tracer: &Tracer) -> Vec<Span> {

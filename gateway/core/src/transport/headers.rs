@@ -20,6 +20,8 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// The affinity key, whose requests go to one node while that has capacity.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-lineside-affinity");
+/// The priority of a request or a job, where 1 is the highest.
+pub const PRIORITY: HeaderName = HeaderName::from_static("x-priority");
 
 /// Marks a request that a client library makes for its own bookkeeping.
 pub const LOOKUP: HeaderName = HeaderName::from_static("x-lineside-lookup");
@@ -154,6 +156,12 @@ pub fn json_length(headers: &HeaderMap, body_length: usize) -> Result<Option<usi
 pub(crate) fn tensors_at(headers: &HeaderMap) -> usize {
     let length = headers.first(&JSON_LENGTH).and_then(|value| value.to_str().ok());
     length.and_then(|digits| digits.trim().parse().ok()).unwrap_or(0)
+}
+
+/// Returns the priority in `X-Priority`. As in `parameters.priority`, any value but 1 to 255 is the default, 0.
+#[inline]
+pub fn priority(headers: &HeaderMap) -> u8 {
+    headers.first(&PRIORITY).and_then(|value| value.to_str().ok()?.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Returns the affinity key; `None` if it is absent or empty.

@@ -6,10 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use http::{StatusCode, Uri};
 use lineside_gateway_core::{
-    admission::{
-        auth::{Caller, Who},
-        egress::mark,
-    },
+    admission::{auth::Caller, egress::mark},
     endpoints::{Endpoint, Route},
     errors::{Rejection, invalid},
     gateway::Gateway,
@@ -184,9 +181,8 @@ pub fn answer<'a>(
 ) -> BoxFuture<'a, Result<(JobsAnswer, Bytes), Fault>> {
     Box::pin(async move {
         let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: invalid value"))?;
-        let who = Who::Internal { owner, is_operator: request.operator };
         let is_local_only = request.target.split_once('?').is_some_and(|(_, query)| mark::in_query(query));
-        let caller = Caller::internal(who).local_only(is_local_only);
+        let caller = Caller::internal(owner, request.operator).local_only(is_local_only);
         let service = JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &caller) };
         let unknown = || invalid("target: it is not a request that a gateway forwards");
         let (method, uri) =

@@ -9,6 +9,7 @@ pub(super) fn schemas() -> Value {
     let or_null = |kind: &str| json!({"type": [kind, "null"]});
     let one_of = |words: &[&str]| json!({"type": "string", "enum": words});
     let seconds = json!({"type": ["integer", "null"], "description": "In seconds since 1970."});
+    let priority = one_of(&["high", "normal", "low"]);
     json!({
         "Gateways": object(&["gateways"], &json!({"gateways": texts, "body_bytes_max": {"type": "integer", "description": "The longest request body at this gateway."}})),
         "InstalledSamples": object(&["models"], &json!({"models": list("ModelName")})),
@@ -46,6 +47,7 @@ pub(super) fn schemas() -> Value {
             "rate": or_null("integer"), "burst": or_null("integer"),
             "state": one_of(&["live", "expired", "revoked"]), "local_only": flag, "revocable": flag,
             "why_not_revocable": or_null("string"), "role": or_null("string"), "limit": schema("KeyLimit"),
+            "quota": texts, "priority": priority, "previous_expires": seconds,
             "updatable": flag, "why_not_updatable": or_null("string"),
         })),
         "KeyLimit": {
@@ -53,16 +55,19 @@ pub(super) fn schemas() -> Value {
             "properties": {"rate": text, "per_second": {"type": "number"}, "burst": schema("Count")},
             "description": "A live key's own rate limit. The key's field rate is rounded up to a whole number.",
         },
-        "UpdatedKey": object(&["id", "name", "limit"], &json!({"id": text, "name": text, "limit": schema("KeyLimit")})),
+        "UpdatedKey": object(&["id", "name", "limit"], &json!({
+            "id": text, "name": text, "models": texts, "methods": texts, "local_only": flag, "limit": schema("KeyLimit"),
+            "quota": texts, "priority": priority,
+        })),
         "NewKey": object(&["key", "id", "name", "models", "methods", "expires"], &json!({
             "key": {"type": "string", "description": "The whole key. It is returned only this once."},
             "id": text, "name": text, "models": texts, "methods": texts, "expires": seconds, "local_only": flag,
-            "limit": schema("KeyLimit"),
+            "limit": schema("KeyLimit"), "quota": texts, "priority": priority,
         })),
         "Caller": object(&["logged_in", "kind", "models", "may", "keys"], &json!({
             "logged_in": flag, "kind": one_of(&["login", "key", "certificate", "anonymous"]),
             "name": or_null("string"), "id": or_null("string"), "expires": seconds, "models": texts, "may": texts,
-            "local_only": flag, "role": or_null("string"),
+            "local_only": flag, "role": or_null("string"), "quota": texts, "priority": priority,
             "keys": object(&["here", "hosts"], &json!({
                 "here": flag,
                 "hosts": {"type": "array", "items": object(&["name"], &json!({"name": text, "http": or_null("string")}))},

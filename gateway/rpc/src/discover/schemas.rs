@@ -24,6 +24,7 @@ pub(super) fn all(mut of_params: schemars::SchemaGenerator) -> Value {
     derived.subschema_for::<Invitation>();
     derived.subschema_for::<KeptRequest>();
     derived.subschema_for::<RequestsResult>();
+    derived.subschema_for::<lineside_gateway_core::usage::UsageReport>();
     derived.subschema_for::<report::CheckResult>();
     derived.subschema_for::<report::UpstreamReport>();
     derived.subschema_for::<records::Counted>();

@@ -2,13 +2,13 @@
 
 use std::{num::NonZeroU32, time::Duration};
 
-use lineside_certs::{AccessRole, ApiKeyRow, ApiKeyState};
+use lineside_certs::{AccessRole, ApiKeyId, ApiKeyRow, ApiKeyState};
 use lineside_gateway_core::{
-    admission::auth::{Delegation, KeyRequest},
+    admission::auth::{Account, Delegation},
     cluster::management::Management,
     gateway::shared::Shared,
 };
-use lineside_wire::{Fault, FaultCode, KeyLimit, KeyMethods, Rate};
+use lineside_wire::{ClientPolicy, Fault, FaultCode, PolicyChange, Priority, Quota, Rate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
@@ -41,9 +41,14 @@ pub(crate) struct CreateParams {
     /// Its own rate limit, in requests per second or as text such as 100/min; default: the caller's.
     rate: Option<RateParam>,
     /// The burst size, with rate.
-    burst: Option<u32>,
+    burst: Option<NonZeroU32>,
     /// Keeps its requests from upstreams; default: as for the caller.
     local_only: Option<bool>,
+    /// Its quotas, such as requests=1000/day, tokens=5000000/month or compute=2h/day; default: the caller's.
+    #[schemars(with = "Option<Vec<String>>")]
+    quota: Option<Vec<Quota>>,
+    /// Its priority; default: the caller's.
+    priority: Option<Priority>,
 }
 
 /// The params of `keys.update`. A field that is absent stays as it is, and `null` restores its default.
@@ -59,6 +64,17 @@ pub(crate) struct UpdateParams {
     /// The burst size, or null for one second's worth; default: unchanged.
     #[serde(default, deserialize_with = "present_field")]
     burst: Option<Option<NonZeroU32>>,
+    /// The methods that it may call; default: unchanged.
+    methods: Option<Vec<String>>,
+    /// The models that it may use; default: unchanged.
+    models: Option<Vec<String>>,
+    /// Keeps its requests from upstreams; default: unchanged.
+    local_only: Option<bool>,
+    /// All its quotas, or an empty list for none; default: unchanged.
+    #[schemars(with = "Option<Vec<String>>")]
+    quota: Option<Vec<Quota>>,
+    /// Its priority; default: unchanged.
+    priority: Option<Priority>,
 }
 
 /// A rate as a number of requests per second, or as text such as `100/min`.
@@ -89,24 +105,22 @@ pub(crate) async fn list(Request { shard, caller, .. }: Request<'_>, _: NoParams
     let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
     let bounds = shard.shared.auth.delegation(caller).with_ca_locked(is_locked);
     let listed = |row: &ApiKeyRow| {
-        let KeyMethods { patterns: methods, local_only } = &row.methods;
-        let mut key = json!(row);
-        key["methods"] = json!(methods);
-        key["local_only"] = json!(local_only);
-        key["role"] = json!(AccessRole::of(&row.methods.patterns));
+        let mut key = row.describe();
+        key["role"] = json!(AccessRole::of(&row.policy.methods.patterns));
         let obstacle = bounds.may_revoke(row).err();
         key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
         key["why_not_revocable"] = obstacle.map(|excess| excess.to_string()).into();
-        let (is_live, limit) = (row.state == ApiKeyState::Live, shard.shared.auth.key_limit(row));
-        key["limit"] = json!(limit.filter(|_| is_live).map(KeyLimit::describe));
-        let obstacle = bounds.may_update(row, limit).err();
-        key["updatable"] = (is_live && obstacle.is_none()).into();
+        let obstacle = bounds.may_update(row, &row.policy).err();
+        key["updatable"] = (row.state == ApiKeyState::Live && obstacle.is_none()).into();
         key["why_not_updatable"] = obstacle.map(|excess| excess.to_string()).into();
         key
     };
     // `create` asks the same function, so a form can offer exactly what it will get.
     let default_expiry = |role: AccessRole| {
-        let (_, end) = bounds.order(KeyRequest { methods: role.methods(), ..KeyRequest::default() }).ok()?;
+        let policy = bounds
+            .inherited()
+            .changed(PolicyChange { methods: Some(role.methods()), ..PolicyChange::default() });
+        let (_, end) = bounds.order(String::new(), policy.ok()?, None).ok()?;
         Some((role.as_str().to_owned(), json!(end)))
     };
     let roles = [AccessRole::Client, AccessRole::Viewer, AccessRole::Operator, AccessRole::Engineer];
@@ -125,36 +139,33 @@ pub(crate) async fn create(
     params: CreateParams,
 ) -> Result<Value, Fault> {
     let authority = authority(shard)?;
-    let CreateParams { name, role, methods, models, expires_in_s, rate, burst, local_only } = params;
+    let CreateParams { name, role, methods, models, expires_in_s, rate, burst, local_only, quota, priority } =
+        params;
     let methods = match (role, methods) {
         (Some(_), Some(_)) => return Err(invalid("give role or methods, not both")),
         (None, Some(methods)) => methods,
         (role, None) => role.unwrap_or_default().methods(),
     };
-    let lifetime = expires_in_s.map(Duration::from_secs);
-    let rate = rate.map(|rate| rate.0);
-    let request = KeyRequest { name, methods, models, lifetime, rate, burst, local_only };
-    let is_locked = authority.is_authority_locked().await;
-    let (order, end) = shard
-        .shared
-        .auth
-        .delegation(caller)
-        .with_ca_locked(is_locked)
-        .order(request)
-        .map_err(|why| exceeds("create", &why.to_string()))?;
+    let bounds = shard.shared.auth.delegation(caller).with_ca_locked(authority.is_authority_locked().await);
+    // A rate of its own does not inherit the caller's burst.
+    let (rate, burst) = (rate.map(|rate| Some(rate.0)), burst.map(Some));
+    let burst = burst.or(rate.map(|_| None));
+    let change =
+        PolicyChange { models, methods: Some(methods), local_only, rate, burst, quotas: quota, priority };
+    let policy = bounds.inherited().changed(change).map_err(|why| invalid(&why))?;
+    let order = bounds.order(name, policy, expires_in_s.map(Duration::from_secs));
+    let (order, end) = order.map_err(|why| exceeds("create", &why.to_string()))?;
     let key = authority.create_key(order.clone(), end, caller.to_string()).await?;
     until_in_force(&shard.shared, || shard.shared.auth.key_of(key.id().0).is_some()).await;
-    let KeyMethods { patterns: methods, local_only } = &order.methods;
-    Ok(json!({
-        "key": key.to_string(),
-        "id": key.id().to_string(),
-        "name": order.name,
-        "models": order.models,
-        "methods": methods,
-        "expires": end,
-        "local_only": local_only,
-        "limit": order.rate.map(|rate| KeyLimit::new(rate, order.burst.and_then(NonZeroU32::new)).describe()),
-    }))
+    let mut created = describe(key.id(), &order.name, &order.policy);
+    (created["key"], created["expires"]) = (key.to_string().into(), end.into());
+    Ok(created)
+}
+
+fn describe(id: ApiKeyId, name: &str, policy: &ClientPolicy) -> Value {
+    let mut key = json!(policy.describe());
+    (key["id"], key["name"]) = (id.to_string().into(), name.into());
+    key
 }
 
 pub(crate) async fn update(
@@ -165,12 +176,18 @@ pub(crate) async fn update(
     let (rows, is_locked) = (authority.keys().await?, authority.is_authority_locked().await);
     let bounds = auth.delegation(caller).with_ca_locked(is_locked);
     let row = find(&rows, &params.id, &bounds)?;
-    let rate = params.rate.map(|rate| rate.map(|rate| rate.0));
-    let limit = KeyLimit::updated(auth.key_limit(row), rate, params.burst).map_err(invalid)?;
-    bounds.may_update(row, limit).map_err(|why| exceeds("update", &why.to_string()))?;
-    authority.update_key(row.id, limit, caller.to_string()).await?;
-    until_in_force(&shard.shared, || auth.key_limit(row) == limit).await;
-    Ok(json!({"id": row.id.to_string(), "name": row.name, "limit": limit.map(KeyLimit::describe)}))
+    let UpdateParams { rate, burst, methods, models, local_only, quota: quotas, priority, .. } = params;
+    let rate = rate.map(|rate| rate.map(|rate| rate.0));
+    let change = PolicyChange { models, methods, local_only, rate, burst, quotas, priority };
+    if change == PolicyChange::default() {
+        return Err(invalid("give what is to change, such as a rate"));
+    }
+    let policy = row.policy.clone().changed(change).map_err(|why| invalid(&why))?;
+    bounds.may_update(row, &policy).map_err(|why| exceeds("update", &why.to_string()))?;
+    authority.update_key(row.id, policy.clone(), caller.to_string()).await?;
+    let has_it = |account: &Account| account.id == row.id.0 && account.terms().policy == policy;
+    until_in_force(&shard.shared, || auth.keys.load().accounts().any(|(_, account)| has_it(account))).await;
+    Ok(describe(row.id, &row.name, &policy))
 }
 
 pub(crate) async fn revoke(

@@ -10,7 +10,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     transport::response::HttpResponse,
 };
-use lineside_wire::{Empty, Fault};
+use lineside_wire::{ClientPolicy, Empty, Fault};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -62,7 +62,7 @@ pub(crate) async fn who_am_i(
         Who::Certificate(_) => ("certificate", None),
         Who::Anonymous(_) | Who::Internal { .. } => ("anonymous", None),
     };
-    let members = shard.cluster.members();
+    let (members, policy) = (shard.cluster.members(), caller.policy(ClientPolicy::clone).unwrap_or_default());
     let may_manage = [Permission::Keys, Permission::Stations]
         .into_iter()
         .any(|right| shared.auth.allows(caller, right, None));
@@ -74,9 +74,11 @@ pub(crate) async fn who_am_i(
         "kind": kind,
         "name": Some(caller.name()).filter(|name| !name.is_empty()),
         "id": key.map(|key| ApiKeyId(*key.id).to_string()),
-        "role": key.and_then(|key| AccessRole::of(&key.methods.patterns)),
+        "role": key.and_then(|_| AccessRole::of(&policy.methods.patterns)),
         "expires": key.and_then(|key| key.expires),
-        "models": key.map_or_else(|| vec!["*".to_owned()], |key| key.models.clone()),
+        "models": policy.models,
+        "quota": policy.quotas,
+        "priority": policy.priority,
         "may": shared.auth.rights_of(caller),
         "local_only": caller.is_local_only(),
         "keys": {"here": here, "hosts": hosts},

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use self::listed::{EMBED, GENERATE, INFER, JOB, LIST_JOBS, PREDICT, RERANK, SUBMIT, SUBSCRIBE, WATCH_JOB};
-use super::{cluster, models, requests, services, upstreams};
+use super::{cluster, models, requests, services, upstreams, usage};
 use crate::{
     commissioning::Call,
     discover,
@@ -102,6 +102,8 @@ static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
             "Makes a station's standby the active member, between two parts."),
         row(gateway_method::REQUESTS_LIST, Some(Statistics), ALL, call(Own, requests::list), "RequestsResult",
             "Lists this gateway's recent requests and errors."),
+        row(gateway_method::USAGE_QUERY, None, ALL, call(Own, usage::query), "UsageReport",
+            "Returns what clients have used of models and quotas at all gateways; without requests.get, the caller alone."),
         row(gateway_method::REQUESTS_GET, Some(Pictures), JSON, call(Unbounded, requests::get), "KeptRequest",
             "Returns the image and response of a request, if gateway.recent keeps them."),
 
@@ -144,7 +146,7 @@ static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
         row("keys.create", Some(Keys), JSON, call(Timeout, keys::create), "NewKey",
             "Creates an API key within the caller's own rights; only on a CA host."),
         row("keys.update", Some(Keys), JSON, call(Timeout, keys::update), "UpdatedKey",
-            "Changes the rate limit of an API key that the caller could create; only on a CA host."),
+            "Changes the policy of an API key that the caller could create; only on a CA host."),
         row("keys.revoke", Some(Keys), JSON, call(Timeout, keys::revoke), "Done",
             "Revokes an API key within the caller's own rights; only on a CA host."),
         row("auth.whoami", None, JSON, call(Unbounded, login::who_am_i), "Caller",

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_certs::AuditEvent;
 use lineside_gateway_core::{
-    admission::auth::{Caller, Permission, Who},
+    admission::auth::{Caller, Permission},
     errors::invalid,
     gateway::shared::Shared,
 };
@@ -110,10 +110,7 @@ impl RecordService {
     }
 
     fn scope(&self) -> Option<Vec<String>> {
-        match &self.caller.who {
-            Who::Key(key) if self.caller.is_scoped() => Some(key.models.clone()),
-            Who::Key(_) | Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => None,
-        }
+        self.caller.policy(|policy| policy.is_scoped().then(|| policy.models.clone())).flatten()
     }
 
     async fn ask(&self, request: Request, deadline: Instant) -> Result<Bytes, Fault> {

@@ -5,7 +5,7 @@ use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, Authority, Trust};
 use lineside_gateway::{GatewayConfig, KeysMode};
-use lineside_wire::wall_clock;
+use lineside_wire::{ClientPolicy, wall_clock};
 use tonic::{Code, body::Body, codegen::Service as _};
 
 use super::client::Client;
@@ -74,11 +74,12 @@ fn key(gate: &Gate, method: &str) -> String {
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let order = ApiKeyOrder {
         name: "press-7".to_owned(),
-        models: vec!["*".to_owned()],
-        methods: vec![method.to_owned()].into(),
         lifetime: Some(API_KEY_LIFETIME),
-        rate: None,
-        burst: None,
+        policy: ClientPolicy {
+            models: vec!["*".to_owned()],
+            methods: vec![method.to_owned()].into(),
+            ..ClientPolicy::default()
+        },
     };
     let key = authority.create_key("anna", &order, now).unwrap().to_string();
     gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());

@@ -6,7 +6,7 @@ use futures_util::{Stream, stream};
 use lineside_certs::{ApiKeyOrder, Authority, Trust, WholeApiKey};
 use lineside_gateway::{GatewayConfig, KeysMode};
 use lineside_testing::{PATIENCE, eventually};
-use lineside_wire::wall_clock;
+use lineside_wire::{ClientPolicy, wall_clock};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Request, Streaming};
 
@@ -248,11 +248,12 @@ async fn a_stream_answers_a_key_only_as_long_as_it_is_valid() {
     };
     let order = ApiKeyOrder {
         name: "press-7".to_owned(),
-        models: vec!["echo".to_owned()],
-        methods: vec!["infer".to_owned()].into(),
         lifetime: None,
-        rate: None,
-        burst: None,
+        policy: ClientPolicy {
+            models: vec!["echo".to_owned()],
+            methods: vec!["infer".to_owned()].into(),
+            ..ClientPolicy::default()
+        },
     };
     let key = authority.create_key("anna", &order, wall_clock()).unwrap().to_string();
     publish_keys();

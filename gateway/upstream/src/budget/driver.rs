@@ -8,16 +8,16 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, Period};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::{
-    BORROW_TIMEOUT, BorrowParams, BorrowResult, Budget, Budgets, Host, Member, Opened, Usage,
+    BORROW_TIMEOUT, BorrowParams, BorrowResult, Budget, Budgets, Host, Kind, Limits, Member, Opened,
     exchange::Call,
     file::{self, Contents},
     ledger::Now,
+    limits::{Holders, Terms},
 };
-use crate::config::BudgetConfig;
 
 /// How often the member list, the date and the timers are looked at while a budget has a limit.
 const TICK: Duration = Duration::from_millis(200);
@@ -27,7 +27,7 @@ const SAVE_RETRY: Duration = Duration::from_secs(1);
 
 /// The cluster, as budgets need it.
 pub trait Peers: Sync {
-    /// The members, and whether the initial sync has ended.
+    /// The members, and whether the initial sync has ended. For quotas, each gateway among them is a holder.
     fn members(&self) -> (Arc<[Member]>, bool);
 
     /// Calls [`Budgets::lend`] on another member; `None` if the call fails.
@@ -41,18 +41,19 @@ pub trait Peers: Sync {
 impl Budgets {
     /// Reads the ledgers in `directory`. Blocks, and belongs before the first request. Only the first call counts.
     pub fn open(&self, directory: &Path, host: Host, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
-        let path = directory.join(file::NAME);
-        let today = Now::new(clock(), Instant::now().into_std()).day;
-        let Contents { lost, upstreams: mut records } = file::load(&path, today);
-        let mut budgets = self.by_upstream.lock();
+        let (kind, path) = (self.shared.kind, directory.join(self.shared.kind.file()));
+        let today = Now::new(kind.period(), clock(), Instant::now().into_std()).day;
+        let Contents { lost, upstreams: mut records } =
+            file::load(&path, (kind == Kind::Upstreams).then_some(today));
+        let mut budgets = self.by_name.lock();
         if self.shared.opened.set(Opened { path, host, lost, clock: Box::new(clock) }).is_err() {
             return;
         }
         for (name, budget) in budgets.iter() {
             let mut exchange = budget.exchange.lock();
-            let config = exchange.ledger.config().clone();
+            let terms = exchange.ledger.terms().clone();
             *exchange = self.shared.exchange(records.remove(name));
-            exchange.ledger.configure(config);
+            exchange.ledger.configure(terms);
         }
         for (name, record) in records {
             budgets.insert(name, Arc::new(Budget::new(Arc::clone(&self.shared), Some(record))));
@@ -64,8 +65,11 @@ impl Budgets {
     /// # Errors
     /// The file cannot be written.
     pub fn count_today_as_used(directory: &Path, now: SystemTime) -> std::io::Result<()> {
-        let today = Now::new(now, Instant::now().into_std()).day;
-        file::store(&directory.join(file::NAME), &Contents { lost: Some(today), ..Contents::default() })
+        let today = Now::new(Period::Day, now, Instant::now().into_std()).day;
+        file::store(
+            &directory.join(Kind::Upstreams.file()),
+            &Contents { lost: Some(today), ..Contents::default() },
+        )
     }
 
     /// Writes ahead and borrows, until it is dropped.
@@ -82,7 +86,7 @@ impl Budgets {
     /// The ledgers have not been read yet, or cannot be written.
     pub async fn lend(&self, params: &BorrowParams) -> Result<BorrowResult, String> {
         let opened = self.shared.opened.get().ok_or("this gateway is starting")?;
-        let Some(budget) = self.by_upstream.lock().get(&params.upstream).cloned() else {
+        let Some(budget) = self.by_name.lock().get(&params.upstream).cloned() else {
             return Ok(BorrowResult { lost: opened.lost == Some(params.day), ..BorrowResult::default() });
         };
         let (result, revision) = budget.update(|exchange, now| exchange.lend(params, now.instant));
@@ -155,7 +159,7 @@ impl Budgets {
             }));
             tokio::select! {
                 Some((call, result)) = calls.next() => {
-                    if let Some(budget) = self.by_upstream.lock().get(&call.params.upstream) {
+                    if let Some(budget) = self.by_name.lock().get(&call.params.upstream) {
                         budget.update(|exchange, _| exchange.finish(&call, result));
                     }
                 }
@@ -168,18 +172,33 @@ impl Budgets {
     /// Returns whether any budget has a limit, and the calls that are due.
     fn poll(&self, peers: &impl Peers) -> (bool, Vec<Call>) {
         let (members, is_complete) = peers.members();
-        let (mut is_limited, mut calls) = (false, Vec::new());
-        for (name, budget) in self.by_upstream.lock().iter() {
+        let (mut is_limited, mut calls, kind) = (false, Vec::new(), self.shared.kind);
+        let holders = (kind != Kind::Upstreams && is_complete).then(|| {
+            Holders::All(members.iter().filter(|it| it.is_gateway).map(|it| it.node.to_string()).collect())
+        });
+        let mut budgets = self.by_name.lock();
+        // Keys come and go, so the file would grow for ever.
+        let is_gone = |budget: &Arc<Budget>| {
+            Arc::strong_count(budget) == 1 && budget.exchange.lock().ledger.is_unused()
+        };
+        budgets.retain(|_, budget| kind == Kind::Upstreams || !is_gone(budget));
+        for (name, budget) in budgets.iter() {
             budget.at_present(|exchange, now| {
-                // No upstream has it any more. Its counts stay, in case the name returns.
+                let terms = exchange.ledger.terms();
                 if Arc::strong_count(budget) == 1 {
-                    exchange.ledger.configure(BudgetConfig::default());
-                    exchange.advance(now);
+                    // Nobody has it any more. Its counts stay, in case the name returns.
+                    exchange.ledger.configure(Terms { limits: Limits::default(), ..terms.clone() });
+                } else if let Some(holders) = holders.as_ref().filter(|holders| **holders != terms.holders) {
+                    exchange
+                        .ledger
+                        .configure(Terms { limits: terms.limits.clone(), holders: holders.clone() });
                 }
-                is_limited |= Usage::is_limited(exchange.ledger.config());
+                exchange.advance(now);
+                is_limited |= exchange.ledger.limits().is_any();
                 exchange.set_members(Arc::clone(&members), is_complete);
                 for mut call in exchange.poll(now.instant) {
                     call.params.upstream.clone_from(name);
+                    call.params.kind = kind;
                     calls.push(call);
                 }
                 if exchange.ledger.needs_save() {
@@ -192,6 +211,6 @@ impl Budgets {
     }
 
     fn all(&self) -> Vec<(String, Arc<Budget>)> {
-        self.by_upstream.lock().iter().map(|(name, budget)| (name.clone(), Arc::clone(budget))).collect()
+        self.by_name.lock().iter().map(|(name, budget)| (name.clone(), Arc::clone(budget))).collect()
     }
 }

@@ -15,6 +15,7 @@ use lineside_wire::NodeId;
 use super::{
     BorrowParams, BorrowResult, Usage,
     ledger::{Day, Ledger, Now, Revision},
+    limits::Holders,
 };
 
 /// How often a gateway that has enough calls the others, to learn what they can spare and who holds a share.
@@ -153,8 +154,8 @@ impl Exchange {
 
     /// Whether there is something to borrow or a claim to confirm.
     pub(super) fn is_in_need(&self) -> bool {
-        Usage::is_limited(self.ledger.config())
-            && (self.ledger.open_claim().is_some()
+        self.ledger.limits().is_any()
+            && (self.ledger.open_claim().is_some() && !self.ledger.has_share()
                 || !self.ledger.shortfall(self.demand).is_zero()
                 || !self.refill(self.ledger.balance()).is_zero())
     }
@@ -165,7 +166,7 @@ impl Exchange {
             let peers = &self.peers;
             self.ledger.confirm(|node| peers.get(node).is_some_and(|peer| peer.response.is_some()));
         }
-        if !Usage::is_limited(self.ledger.config()) {
+        if !self.ledger.limits().is_any() {
             return Vec::new();
         }
         let mut nodes: Vec<_> = self.gateways().filter(|one| one.is_present).map(|one| one.node).collect();
@@ -201,7 +202,11 @@ impl Exchange {
         if !self.has_called_all() {
             return Some(Obstacle::Starting);
         }
-        if let Some(rival) = claim.rivals.first() {
+        // The list of all gateways is common knowledge, so one that does not respond is taken to have the same.
+        let trusts_absent = matches!(self.ledger.terms().holders, Holders::All(_));
+        if let Some(rival) =
+            claim.rivals.iter().find(|rival| !trusts_absent || self.response(**rival).is_some())
+        {
             return Some(Obstacle::Rival(*rival));
         }
         let has_taken = |response: &BorrowResult| {
@@ -211,7 +216,9 @@ impl Exchange {
             return Some(Obstacle::Taken(node));
         }
         // After a midnight the absent ones are taken to have the same settings, or a dead holder could not be replaced.
-        self.unreachable().filter(|_| claim.since == self.ledger.day()).map(Obstacle::Unreachable)
+        self.unreachable()
+            .filter(|_| !trusts_absent && claim.since == self.ledger.day())
+            .map(Obstacle::Unreachable)
     }
 
     /// Whether every gateway that is present has responded, or failed to.
@@ -225,7 +232,7 @@ impl Exchange {
     /// only remembered has been replaced.
     pub(super) fn unreachable_lender(&self) -> Option<NodeId> {
         let claims = self.responses().filter(|(_, response)| response.claim.is_some()).count();
-        let holders = self.ledger.config().budget_holders.len().max(1);
+        let holders = self.ledger.terms().holders.names().len().max(1);
         let lacks_holder = claims + usize::from(self.ledger.claim().is_some()) < holders;
         self.unreachable().filter(|node| lacks_holder || self.gateways().any(|other| other.node == *node))
     }
@@ -270,7 +277,7 @@ impl Exchange {
     /// refills when half of that is used.
     fn refill(&self, balance: Usage) -> Usage {
         let parts = 2 * (self.gateways().count() as u64 + 1);
-        let target = Usage::limits(self.ledger.config(), 0).map(|limit| limit / parts);
+        let target = Usage::limits(self.ledger.limits(), 0).map(|limit| limit / parts);
         target.zip(balance, |target, balance| if balance < target.div_ceil(2) { target - balance } else { 0 })
     }
 

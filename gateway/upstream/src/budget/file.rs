@@ -1,4 +1,4 @@
-//! The file with the ledgers of all upstreams: a line with the format's version and a checksum, then JSON.
+//! The file with the ledgers of one kind: a line with the format's version and a checksum, then JSON.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -7,8 +7,6 @@ use lineside_wire::fnv1a;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Day, Record};
-
-pub(super) const NAME: &str = "budgets";
 
 /// The last word is the format's version.
 const HEADER: &str = "lineside-budgets 1";
@@ -23,8 +21,8 @@ pub(super) struct Contents {
     pub(super) upstreams: BTreeMap<String, Record>,
 }
 
-/// Reads the file. One that cannot be used is replaced by one that marks `today` as lost.
-pub(super) fn load(path: &Path, today: Day) -> Contents {
+/// Reads the file. One that cannot be used is replaced by an empty one, which marks the day `lost`.
+pub(super) fn load(path: &Path, lost: Option<Day>) -> Contents {
     let error = match disk::read(path, BYTES_MAX) {
         Ok(None) => return Contents::default(),
         Ok(Some(bytes)) => match decode(&bytes) {
@@ -37,8 +35,8 @@ pub(super) fn load(path: &Path, today: Day) -> Contents {
         },
         Err(error) => error,
     };
-    tracing::warn!(file = %path.display(), %error, "cannot read the budgets: today's shares count as used");
-    let contents = Contents { lost: Some(today), upstreams: BTreeMap::new() };
+    tracing::warn!(file = %path.display(), %error, is_share_spent = lost.is_some(), "cannot read what was used of the budgets");
+    let contents = Contents { lost, upstreams: BTreeMap::new() };
     if let Err(error) = store(path, &contents) {
         tracing::warn!(file = %path.display(), %error, "cannot replace the file of budgets");
     }

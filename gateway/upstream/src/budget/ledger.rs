@@ -9,11 +9,14 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, Period};
 use serde::{Deserialize, Serialize};
 
-use super::{BorrowParams, BorrowResult, Host, Usage, share::Share};
-use crate::config::BudgetConfig;
+use super::{
+    BorrowParams, BorrowResult, Host, Limits, Usage,
+    limits::{Holders, Terms},
+    share::Share,
+};
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -26,7 +29,7 @@ const OTHER_DAYS_MAX: usize = 7;
 /// Lenders, borrowers or holders in one record: several times the gateways of a large cluster.
 const PEERS_MAX: usize = 256;
 
-/// Days since 1970, in UTC.
+/// Days since 1970, in UTC. A month goes by its first day.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Day(pub(super) u64);
 
@@ -42,6 +45,7 @@ pub(super) struct Revision(u64);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
     pub(super) day: Day,
+    /// The time until the period ends.
     pub(super) until_midnight: Duration,
     pub(super) instant: Instant,
 }
@@ -88,7 +92,7 @@ pub(super) struct Snapshot {
 
 pub(super) struct Ledger {
     record: Record,
-    config: BudgetConfig,
+    terms: Terms,
     /// `None` until the file has been read.
     host: Option<Host>,
     /// The day on which the file was found damaged.
@@ -111,10 +115,18 @@ pub(super) struct Ledger {
 }
 
 impl Now {
-    pub(super) fn new(wall: SystemTime, instant: Instant) -> Self {
+    pub(super) fn new(period: Period, wall: SystemTime, instant: Instant) -> Self {
         let since = lineside_wire::time::since_epoch(wall);
-        let into_day = Duration::new(since.as_secs() % DAY.as_secs(), since.subsec_nanos());
-        Self { day: Day(since.as_secs() / DAY.as_secs()), until_midnight: DAY - into_day, instant }
+        let today = since.as_secs() / DAY.as_secs();
+        let days = match period {
+            Period::Day => today..today + 1,
+            Period::Month => lineside_wire::time::month_of(today),
+        };
+        Self {
+            day: Day(days.start),
+            until_midnight: Duration::from_secs(days.end * DAY.as_secs()) - since,
+            instant,
+        }
     }
 }
 
@@ -143,7 +155,7 @@ impl Ledger {
         let mut ledger = Self {
             is_stored: record != Record::new(record.id, now),
             record,
-            config: BudgetConfig::default(),
+            terms: Terms::default(),
             host,
             lost,
             midnight: now.instant + now.until_midnight,
@@ -182,23 +194,36 @@ impl Ledger {
         self.change();
     }
 
-    pub(super) fn configure(&mut self, config: BudgetConfig) {
-        let holder = self.host.as_ref().filter(|_| Usage::is_limited(&config));
-        let share = holder.and_then(|host| Share::of(host, &config.budget_holders));
-        if share.as_ref() != self.claim().map(|claim| &claim.share) {
+    pub(super) fn configure(&mut self, terms: Terms) {
+        let claimed = self.claim().map(|claim| claim.share.clone());
+        let share = match &terms.holders {
+            _ if !terms.limits.is_any() => None,
+            Holders::All(ids) if ids.is_empty() => claimed.clone(),
+            holders => self.host.as_ref().and_then(|host| Share::of(host, holders.names())),
+        };
+        if share != claimed {
             let since = self.day();
             self.record.claim = share.map(|share| Claim { share, since, confirmed: None, rivals: [].into() });
-        } else if config == self.config {
+        } else if terms == self.terms {
             return;
         }
-        self.is_stored |= Usage::is_limited(&config);
-        self.config = config;
+        self.is_stored |= terms.limits.is_any();
+        self.terms = terms;
         self.generation += 1;
         self.change();
     }
 
-    pub(super) const fn config(&self) -> &BudgetConfig {
-        &self.config
+    pub(super) const fn terms(&self) -> &Terms {
+        &self.terms
+    }
+
+    /// Whether this period has nothing to remember.
+    pub(super) fn is_unused(&self) -> bool {
+        self.expenses().is_zero()
+    }
+
+    pub(super) const fn limits(&self) -> &Limits {
+        &self.terms.limits
     }
 
     pub(super) const fn host(&self) -> Option<&Host> {
@@ -230,31 +255,31 @@ impl Ledger {
 
     /// What is neither used nor lent.
     pub(super) fn balance(&self) -> Usage {
-        (self.income() - self.expenses()).limited(&self.config)
+        (self.income() - self.expenses()).limited(&self.terms.limits)
     }
 
     /// What must be borrowed to afford `amount`. That includes a debt, which a lowered limit or use above a
     /// reservation leaves.
     pub(super) fn shortfall(&self, amount: Usage) -> Usage {
-        (self.expenses() + amount - self.income()).limited(&self.config)
+        (self.expenses() + amount - self.income()).limited(&self.terms.limits)
     }
 
     /// What the limits allow this gateway, whatever it can borrow.
     pub(super) fn headroom(&self) -> Usage {
-        Usage::limits(&self.config, u64::MAX) - self.used().limited(&self.config)
+        Usage::limits(&self.terms.limits, u64::MAX) - self.used().limited(&self.terms.limits)
     }
 
     /// Reserves `amount` if it fits. The request must wait for the revision, if one is returned.
     pub(super) fn reserve(&mut self, amount: Usage) -> Option<(Day, Option<Revision>)> {
-        let is_limited = Usage::is_limited(&self.config);
-        let fits = amount.limited(&self.config).fits(self.balance().min(self.headroom()));
+        let is_limited = self.terms.limits.is_any();
+        let fits = amount.limited(&self.terms.limits).fits(self.balance().min(self.headroom()));
         if !fits || (is_limited && self.host.is_none()) {
             return None;
         }
         self.is_day_in_use = true;
         self.record.today.used = self.used() + amount;
         self.reserved = self.reserved + amount;
-        let is_written = self.used().limited(&self.config).fits(self.written_ahead);
+        let is_written = self.used().limited(&self.terms.limits).fits(self.written_ahead);
         Some((self.day(), (!is_written).then(|| self.change())))
     }
 
@@ -269,7 +294,7 @@ impl Ledger {
 
     fn income(&self) -> Usage {
         let Account { share, borrowed, .. } = &self.record.today;
-        let share = share.as_ref().map(|share| share.amount(Usage::limits(&self.config, 0)));
+        let share = share.as_ref().map(|share| share.amount(Usage::limits(&self.terms.limits, 0)));
         borrowed.values().copied().chain(share).sum()
     }
 
@@ -314,8 +339,8 @@ impl Ledger {
     pub(super) fn request(&self, lender: Option<LedgerId>, more: Usage, urgent: bool) -> BorrowParams {
         let received = lender.and_then(|lender| self.record.today.borrowed.get(&lender));
         let total = received.copied().unwrap_or_default() + more;
-        let upstream = String::new();
-        BorrowParams { upstream, day: self.day(), borrower: self.record.id, lender, total, urgent }
+        let (upstream, kind) = Default::default();
+        BorrowParams { upstream, kind, day: self.day(), borrower: self.record.id, lender, total, urgent }
     }
 
     /// Lends what is asked for, but for `keep`. The response must wait for the revision.
@@ -337,6 +362,7 @@ impl Ledger {
             day: Some(self.day()),
             total: before + more,
             spare: spare - more,
+            used: if can_lend { self.used() } else { Usage::ZERO },
             borrowing: false,
             claim: self.claim().map(|claim| claim.share.clone()),
             shares: accounts.filter_map(|account| account.share.clone()).collect(),
@@ -379,7 +405,7 @@ impl Ledger {
 impl Ledger {
     /// True as soon as half of the block is used, so that requests seldom wait for the next.
     pub(super) fn needs_save(&self) -> bool {
-        let runs_low = || !self.ahead(2 * BLOCKS).limited(&self.config).fits(self.written_ahead);
+        let runs_low = || !self.ahead(2 * BLOCKS).limited(&self.terms.limits).fits(self.written_ahead);
         self.is_stored && (self.saved < self.revision || runs_low())
     }
 
@@ -410,7 +436,7 @@ impl Ledger {
     }
 
     fn ahead(&self, blocks: u64) -> Usage {
-        let block = Usage::limits(&self.config, 0).map(|limit| limit / blocks);
+        let block = Usage::limits(&self.terms.limits, 0).map(|limit| limit / blocks);
         if self.is_closed { self.used() } else { self.used() + block.min(self.balance()) }
     }
 

@@ -7,14 +7,17 @@ use lineside_wire::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Usage,
+    Kind, Usage,
     ledger::{Day, LedgerId},
     share::Share,
 };
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BorrowParams {
+    /// The name of the budget.
     pub(super) upstream: String,
+    #[serde(default)]
+    pub kind: Kind,
     pub(super) day: Day,
     pub(super) borrower: LedgerId,
     /// The ledger that `total` refers to. Any other lends nothing.
@@ -35,6 +38,8 @@ pub struct BorrowResult {
     pub(super) total: Usage,
     /// What it could lend beyond that.
     pub(super) spare: Usage,
+    /// What it has used itself.
+    pub(super) used: Usage,
     /// Whether `spare` may be about to grow, because the lender is borrowing too.
     pub(super) borrowing: bool,
     /// The share that its settings give it.

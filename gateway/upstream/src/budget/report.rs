@@ -5,7 +5,7 @@ use std::time::Duration;
 use lineside_wire::NodeId;
 
 use super::{
-    BudgetStatus, OverBudget, Usage,
+    BudgetStatus, OverBudget, Shortage, Usage,
     exchange::{Exchange, Obstacle},
     ledger::{DAY, Now},
     share,
@@ -23,13 +23,18 @@ const MIDNIGHT_SLACK: Duration = Duration::from_secs(300);
 impl Exchange {
     pub(super) fn reject(&mut self, amount: Usage, now: Now) -> OverBudget {
         let until_midnight = self.ledger.midnight().saturating_duration_since(now.instant);
-        let limits = Usage::limits(self.ledger.config(), u64::MAX);
+        let limits = Usage::limits(self.ledger.limits(), u64::MAX);
         if let Some(part) = first_part(amount - limits) {
             let (setting, limit, needed) =
                 (Usage::SETTINGS[part], limits.parts()[part], amount.parts()[part]);
             let message =
                 format!("{setting} is {limit}, and this request alone needs up to {needed}: raise the limit");
-            return OverBudget { message, retry_after: until_midnight, is_too_large: true };
+            return OverBudget {
+                message,
+                cause: Shortage::Spent(amount - limits),
+                retry_after: until_midnight,
+                is_too_large: true,
+            };
         }
         self.rejected = Some((amount, now.instant));
         let fits_later = self.lacking(amount).fits(self.ledger.reserved());
@@ -39,21 +44,27 @@ impl Exchange {
         let message = self.shortage(amount).unwrap_or_else(|| {
             "this gateway is starting, or another was too slow to lend it budget: try again".to_owned()
         });
-        let cause = self.fault(now).map(|fault| format!("; {fault}")).unwrap_or_default();
-        OverBudget { message: message + &cause, retry_after, is_too_large: false }
+        let fault = self.fault(now).map(|fault| format!("; {fault}")).unwrap_or_default();
+        let is_disputed = !self.ledger.has_share() && matches!(self.obstacle(), Some(Obstacle::Rival(_)));
+        let cause = match self.unreachable_lender() {
+            _ if is_final && !is_disputed => Shortage::Spent(self.lacking(amount)),
+            Some(node) => Shortage::Unreachable(self.name(node)),
+            None => Shortage::Pending,
+        };
+        OverBudget { message: message + &fault, cause, retry_after, is_too_large: false }
     }
 
     pub(super) fn is_spent(&self, now: Now) -> bool {
         // Tokens are left out, because not every request uses them.
-        let least = self.last_rejected(now).unwrap_or(Usage { requests: 1, bytes: 1, tokens: 0 });
+        let least = self.last_rejected(now).unwrap_or(Usage { requests: 1, bytes: 1, ..Usage::ZERO });
         !self.lacking(least).is_zero() && (self.has_called_all() || self.ledger.host().is_none())
     }
 
     pub(super) fn status(&self, now: Now) -> BudgetStatus {
-        let least = self.last_rejected(now).unwrap_or(Usage { requests: 1, bytes: 1, tokens: 1 });
-        let is_limited = Usage::is_limited(self.ledger.config());
+        let least = self.last_rejected(now).unwrap_or(Usage::ZERO.map(|_| 1));
+        let is_limited = self.ledger.limits().is_any();
         BudgetStatus {
-            limits: self.ledger.config().clone(),
+            limits: self.ledger.limits().clone(),
             used: self.ledger.used(),
             left: self.ledger.balance().min(self.ledger.headroom()),
             problem: is_limited.then(|| self.fault(now).or_else(|| self.shortage(least))).flatten(),
@@ -69,7 +80,7 @@ impl Exchange {
         let is_known = self.has_called_all() || !amount.fits(self.ledger.headroom());
         let lacking = self.lacking(amount);
         let part = first_part(lacking).filter(|_| is_known)?;
-        let (setting, limit) = (Usage::SETTINGS[part], Usage::limits(self.ledger.config(), 0).parts()[part]);
+        let (setting, limit) = (Usage::SETTINGS[part], Usage::limits(self.ledger.limits(), 0).parts()[part]);
         let (needed, left) = (amount.parts()[part], (amount - lacking).parts()[part]);
         let counts = format!("{setting} is {limit}, {left} left, {needed} needed");
         Some(match self.unreachable_lender().filter(|_| amount.fits(self.ledger.headroom())) {
@@ -84,7 +95,7 @@ impl Exchange {
 
     /// What is wrong beside a spent budget.
     fn fault(&self, now: Now) -> Option<String> {
-        let holders = || self.ledger.config().budget_holders.iter().find_map(|one| self.holder_fault(one));
+        let holders = || self.ledger.terms().holders.names().iter().find_map(|one| self.holder_fault(one));
         holders().or_else(|| self.share_fault()).or_else(|| self.clock_fault(now))
     }
 

@@ -6,18 +6,19 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, Period};
 
 use super::{
     BorrowResult, Host, Member, Usage,
     exchange::{Call, Exchange},
     ledger::{DAY, Day, Ledger, LedgerId, Now, Record, Revision, Snapshot},
+    limits::{Holders, Terms},
 };
 use crate::config::BudgetConfig;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-const LIMIT: Usage = Usage { requests: 300, bytes: 0, tokens: 4000 };
-const ONE: Usage = Usage { requests: 1, bytes: 7, tokens: 0 };
+const LIMIT: Usage = Usage { requests: 300, bytes: 0, tokens: 4000, compute_us: 0 };
+const ONE: Usage = Usage { requests: 1, bytes: 7, tokens: 0, compute_us: 0 };
 
 /// What happens beside crashes and a bad network.
 #[derive(Clone, Copy, PartialEq)]
@@ -61,6 +62,8 @@ struct Cluster {
     start: Instant,
     elapsed: Duration,
     config: BudgetConfig,
+    /// Whether all gateways are holders.
+    is_quota: bool,
     machines: [Machine; 4],
     network: Vec<Message>,
     sent: BTreeMap<Day, Usage>,
@@ -71,7 +74,7 @@ fn node(index: usize) -> NodeId {
 }
 
 impl Cluster {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, is_quota: bool) -> Self {
         let holders = &NAMES[..seed as usize % 4];
         let config = BudgetConfig {
             requests_per_day: Some(LIMIT.requests),
@@ -85,12 +88,19 @@ impl Cluster {
             start: tokio::time::Instant::now().into_std(),
             elapsed: Duration::ZERO,
             config,
+            is_quota,
             machines: Default::default(),
             network: Vec::new(),
             sent: BTreeMap::new(),
         };
         cluster.heal();
         cluster
+    }
+
+    fn terms(&self) -> Terms {
+        let terms = Terms::from(&self.config);
+        let all = Holders::All((0..NAMES.len()).map(|at| node(at).to_string()).collect());
+        if self.is_quota { Terms { holders: all, ..terms } } else { terms }
     }
 
     /// SplitMix64.
@@ -103,7 +113,7 @@ impl Cluster {
 
     fn now(&self, at: usize) -> Now {
         let wall = SystemTime::UNIX_EPOCH + DAY * 20_000 + self.elapsed + self.machines[at].clock_ahead;
-        Now::new(wall, self.start + self.elapsed)
+        Now::new(Period::Day, wall, self.start + self.elapsed)
     }
 
     fn process(&mut self, at: usize) -> Option<&mut Process> {
@@ -114,7 +124,7 @@ impl Cluster {
     }
 
     fn start(&mut self, at: usize) {
-        let (now, id) = (self.now(at), self.below(u64::MAX));
+        let (now, id, terms) = (self.now(at), self.below(u64::MAX), self.terms());
         let machine = &mut self.machines[at];
         if std::mem::take(&mut machine.is_damaged) {
             (machine.disk, machine.lost) = (None, Some(now.day));
@@ -122,7 +132,7 @@ impl Cluster {
         let record = machine.disk.clone().unwrap_or_else(|| Record::new(LedgerId(id), now));
         let host = Host { node: node(at), name: NAMES[at].to_owned(), is_founder: at == 0 };
         let mut ledger = Ledger::new(record, Some(host), machine.lost, now);
-        ledger.configure(self.config.clone());
+        ledger.configure(terms);
         let mut exchange = Exchange::new(ledger);
         let member =
             |at: usize| Member { node: node(at), name: NAMES[at].into(), is_gateway: true, is_present: true };
@@ -151,7 +161,7 @@ impl Cluster {
         let used = Usage { tokens: self.below(reserved.tokens + 1), ..reserved };
         self.process(at).unwrap().exchange.ledger.settle(day, reserved, used);
         let sent = self.sent.entry(day).or_default();
-        *sent = *sent + used.limited(&self.config);
+        *sent = *sent + used.limited(&Terms::from(&self.config).limits);
         assert!(sent.fits(LIMIT), "seed {}: {sent:?} on {day:?}", self.seed);
     }
 
@@ -246,7 +256,7 @@ impl Cluster {
     }
 
     fn reload(&mut self, at: usize) {
-        let config = self.config.clone();
+        let config = self.terms();
         if let Some(process) = self.process(at) {
             process.exchange.ledger.configure(config);
         }
@@ -298,9 +308,10 @@ impl Cluster {
 
 #[test]
 fn no_day_exceeds_the_limit_and_a_calm_day_reaches_it() {
-    for hazard in [Hazard::None, Hazard::Settings, Hazard::Clocks, Hazard::Damage] {
+    let of_upstreams = [Hazard::None, Hazard::Settings, Hazard::Clocks, Hazard::Damage].map(|it| (it, false));
+    for (hazard, is_quota) in of_upstreams.into_iter().chain([(Hazard::None, true), (Hazard::Clocks, true)]) {
         for seed in lineside_testing::seeds(24) {
-            let mut cluster = Cluster::new(seed);
+            let mut cluster = Cluster::new(seed, is_quota);
             for _ in 0..3 {
                 (0..3000).for_each(|_| cluster.step(hazard));
                 cluster.next_day();
@@ -323,10 +334,29 @@ fn no_day_exceeds_the_limit_and_a_calm_day_reaches_it() {
 #[test]
 fn a_day_of_crashes_and_lost_messages_loses_little() {
     for seed in 0..40 {
-        let mut cluster = Cluster::new(seed);
+        let mut cluster = Cluster::new(seed, seed % 5 == 0);
         (0..800).for_each(|_| cluster.step(Hazard::None));
         cluster.heal();
         let sent = cluster.drain(3);
         assert!(sent >= LIMIT.requests * 9 / 10, "seed {seed}: {sent}");
+    }
+}
+
+#[test]
+fn a_month_begins_on_its_first_day_and_ends_with_its_last() {
+    let at = |text: &str| {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(lineside_wire::time::parse(text).unwrap())
+    };
+    let instant = tokio::time::Instant::now().into_std();
+    for (now, first, end) in [
+        ("2028-02-29T23:59:59Z", "2028-02-01T00:00:00Z", "2028-03-01T00:00:00Z"),
+        ("2027-02-01T00:00:00Z", "2027-02-01T00:00:00Z", "2027-03-01T00:00:00Z"),
+        ("2027-12-15T06:00:00Z", "2027-12-01T00:00:00Z", "2028-01-01T00:00:00Z"),
+    ] {
+        let month = Now::new(Period::Month, at(now), instant);
+        assert_eq!(
+            (month.day, at(now) + month.until_midnight),
+            (Now::new(Period::Day, at(first), instant).day, at(end))
+        );
     }
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::{ledger::DAY, *};
 
-const ONE: Usage = Usage { requests: 1, bytes: 1, tokens: 0 };
+const ONE: Usage = Usage { requests: 1, bytes: 1, tokens: 0, compute_us: 0 };
 const NOON: u64 = 20_000 * DAY.as_secs() + DAY.as_secs() / 2;
 
 /// The first gateway is the founder.
@@ -105,7 +105,7 @@ impl TestCluster {
     }
 
     fn file(&self, at: usize) -> PathBuf {
-        self.directories[at].path().join(file::NAME)
+        self.directories[at].path().join(Kind::Upstreams.file())
     }
 
     /// Uses so many requests at once, as soon as they are admitted.

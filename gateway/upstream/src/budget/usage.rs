@@ -7,45 +7,45 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::BudgetConfig;
+use super::Limits;
 
-/// Requests, bytes and tokens.
+/// Requests, bytes, tokens and compute time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub requests: u64,
     pub bytes: u64,
     pub tokens: u64,
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub compute_us: u64,
 }
 
 impl Usage {
-    pub(super) const ZERO: Self = Self { requests: 0, bytes: 0, tokens: 0 };
+    pub const ZERO: Self = Self { requests: 0, bytes: 0, tokens: 0, compute_us: 0 };
 
-    /// The settings that limit each of [`Self::parts`].
-    pub(super) const SETTINGS: [&str; 3] = ["requests_per_day", "bytes_per_day", "tokens_per_day"];
+    /// What limits each of [`Self::parts`].
+    pub(super) const SETTINGS: [&str; 4] = ["requests_per_day", "bytes_per_day", "tokens_per_day", "compute"];
 
-    pub(super) const fn parts(self) -> [u64; 3] {
-        [self.requests, self.bytes, self.tokens]
+    pub(super) const fn parts(self) -> [u64; 4] {
+        [self.requests, self.bytes, self.tokens, self.compute_us]
     }
 
     /// The limits, with `unlimited` where there is none.
-    pub(super) fn limits(config: &BudgetConfig, unlimited: u64) -> Self {
+    pub(super) fn limits(limits: &Limits, unlimited: u64) -> Self {
         Self {
-            requests: config.requests_per_day.unwrap_or(unlimited),
-            bytes: config.bytes_per_day.unwrap_or(unlimited),
-            tokens: config.tokens_per_day.unwrap_or(unlimited),
+            requests: limits.requests.unwrap_or(unlimited),
+            bytes: limits.bytes.unwrap_or(unlimited),
+            tokens: limits.tokens.unwrap_or(unlimited),
+            compute_us: limits.compute_us.unwrap_or(unlimited),
         }
     }
 
-    pub(super) fn is_limited(config: &BudgetConfig) -> bool {
-        config.requests_per_day.or(config.bytes_per_day).or(config.tokens_per_day).is_some()
-    }
-
     /// The parts that have a limit; the others are 0.
-    pub(super) fn limited(self, config: &BudgetConfig) -> Self {
+    pub(super) fn limited(self, limits: &Limits) -> Self {
         Self {
-            requests: config.requests_per_day.map_or(0, |_| self.requests),
-            bytes: config.bytes_per_day.map_or(0, |_| self.bytes),
-            tokens: config.tokens_per_day.map_or(0, |_| self.tokens),
+            requests: limits.requests.map_or(0, |_| self.requests),
+            bytes: limits.bytes.map_or(0, |_| self.bytes),
+            tokens: limits.tokens.map_or(0, |_| self.tokens),
+            compute_us: limits.compute_us.map_or(0, |_| self.compute_us),
         }
     }
 
@@ -58,6 +58,7 @@ impl Usage {
             requests: each(self.requests, other.requests),
             bytes: each(self.bytes, other.bytes),
             tokens: each(self.tokens, other.tokens),
+            compute_us: each(self.compute_us, other.compute_us),
         }
     }
 
@@ -73,6 +74,11 @@ impl Usage {
     pub(super) fn fits(self, room: Self) -> bool {
         (self - room).is_zero()
     }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_none(amount: &u64) -> bool {
+    *amount == 0
 }
 
 impl Add for Usage {

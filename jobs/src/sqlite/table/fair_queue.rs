@@ -1,14 +1,19 @@
 //! The order of waiting jobs. Every query is one seek in an index, however long the queue is.
 //!
-//! Within a model and a priority, owners take turns. Within an owner, its sources do: each batch, each broker, and its
+//! Jobs start by their owner's priority, and then by their own. Each lower priority of owners leads once in
+//! [`Priority::TURNS`] starts. Within a model and a priority, owners take turns. Within an owner, its sources do: each batch, each broker, and its
 //! single jobs together. Within a source, jobs start in the order of their arrival.
 
 use std::collections::BTreeMap;
 
+use lineside_wire::{CallPriority, Priority};
 use rusqlite::{OptionalExtension as _, Params, params, types::Value};
 
 use super::Table;
-use crate::{JobId, StoreError};
+use crate::{
+    JobId, Owner, StoreError,
+    job::{RANKS_APART, priority_of, rank_before},
+};
 
 /// A job's source, exactly as the index `jobs_by_source` has it.
 const SOURCE: &str = "coalesce(broker, batch, '')";
@@ -29,10 +34,12 @@ pub(super) struct Cursors {
     owners: BTreeMap<(String, i64), Vec<u8>>,
     /// The source served last, by model, rank and owner.
     sources: BTreeMap<(String, i64, Vec<u8>), Value>,
+    /// The jobs that have started, by model.
+    starts: BTreeMap<String, u32>,
 }
 
 impl Table {
-    pub(in crate::sqlite) fn models(&self) -> Result<Vec<(String, u8)>, StoreError> {
+    pub(in crate::sqlite) fn models(&self) -> Result<Vec<(String, CallPriority)>, StoreError> {
         let mut models = self.db.prepare_cached(
             "WITH RECURSIVE each (model) AS (SELECT min(model) FROM jobs WHERE status = 'waiting' UNION ALL \
              SELECT (SELECT min(model) FROM jobs WHERE status = 'waiting' AND model > each.model) FROM each \
@@ -40,14 +47,43 @@ impl Table {
              SELECT model, (SELECT min(rank) FROM jobs WHERE status = 'waiting' AND model = each.model) \
              FROM each WHERE model IS NOT NULL",
         )?;
-        let models = models
-            .query_map((), |row| Ok((row.get(0)?, u8::try_from(row.get::<_, i64>(1)?).unwrap_or(0))))?;
+        let models = models.query_map((), |row| Ok((row.get(0)?, priority_of(row.get(1)?))))?;
         Ok(models.collect::<Result<_, _>>()?)
+    }
+
+    /// Ranks the present and future jobs of these owners by these priorities.
+    pub(in crate::sqlite) fn set_priorities(
+        &mut self,
+        priorities: Vec<(Owner, Priority)>,
+    ) -> Result<(), StoreError> {
+        let priorities =
+            BTreeMap::from_iter(priorities.into_iter().map(|(owner, it)| (owner.as_bytes().to_vec(), it)));
+        for (owner, priority) in
+            priorities.iter().filter(|(owner, it)| self.priorities.get(*owner) != Some(it))
+        {
+            self.run(
+                "UPDATE jobs SET rank = (rank + ?3) % ?3 + ?2 WHERE owner = ?1 AND rank NOT BETWEEN ?2 AND ?2 + ?3",
+                params![owner, rank_before(*priority), RANKS_APART],
+            )?;
+        }
+        self.priorities = priorities;
+        Ok(())
+    }
+
+    pub(super) fn priority(&self, owner: &Owner) -> Priority {
+        self.priorities.get(owner.as_bytes()).copied().unwrap_or_default()
     }
 
     /// Returns the job of a model whose turn it is, and moves the cursors past it.
     pub(super) fn take_turn(&mut self, model: &str) -> Result<Option<JobId>, StoreError> {
-        let Some(first) = self.first("ORDER BY rank, owner", [model])? else { return Ok(None) };
+        let Some(mut first) = self.first("ORDER BY rank, owner", [model])? else { return Ok(None) };
+        let starts = self.cursors.starts.entry(model.to_owned()).or_default();
+        *starts = (*starts + 1) % Priority::TURNS;
+        if let Some(leading) = Priority::leading(*starts) {
+            first = self
+                .first("AND rank > ?2 ORDER BY rank, owner", params![model, rank_before(leading)])?
+                .unwrap_or(first);
+        }
         let (rank, mut next) = (first.rank, first);
         let level = (model.to_owned(), rank);
         if let Some(last) = self.cursors.owners.get(&level) {

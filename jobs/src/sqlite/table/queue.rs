@@ -1,5 +1,6 @@
 //! The lifecycle of a job: submission, attempts and completion.
 
+use lineside_wire::CallPriority;
 use rusqlite::{OptionalExtension as _, params};
 
 use super::{
@@ -42,7 +43,7 @@ impl Table {
                     job.owner.as_bytes(),
                     job.model,
                     status.as_str(),
-                    rank(job.priority),
+                    rank(CallPriority { client: table.priority(&job.owner), requested: job.priority }),
                     sql(now),
                     job.scheduled_at.map(sql),
                     job.cancel_at.map(sql),

@@ -41,8 +41,8 @@ use tokio::{
 };
 
 use super::{
-    operators::Operators, own_node::OwnNodeOnly, readiness::checks, routing_policy::RoutingPolicy, tokenize,
-    upload::Upload,
+    known_gateways::KnownGateways, operators::Operators, own_node::OwnNodeOnly, readiness::checks,
+    routing_policy::RoutingPolicy, tokenize, upload::Upload,
 };
 use crate::{rpc::service::MemberService, stations::Directory};
 
@@ -72,6 +72,7 @@ pub(crate) struct ClusterBackend {
     pub trust: Arc<TrustMetrics>,
     pub log: Option<Arc<dyn LogControl>>,
     pub operators: Operators,
+    pub(crate) gateways: Arc<KnownGateways>,
     /// Whether this backend's calls have the lowest priority.
     pub(crate) in_background: AtomicBool,
     /// The data directory, which holds HTTP model uploads until they are complete.

@@ -6,20 +6,26 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey, roles};
 use lineside_diagnosis::redundancy::{Holdings, MachineLosses, losses};
-use lineside_gateway::management::{Management, Reading, Resources, RollbackCheck};
+use lineside_gateway::{
+    management::{Management, Reading, Resources, RollbackCheck},
+    usage::{UsageQuery, UsageReport},
+};
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     cluster::fan_out::{self, AskError},
     models::{await_withdrawal, check_rollback, push_targets},
 };
 use lineside_wire::{
-    DesiredParams, DesiredResult, Empty, Fault, FaultCode, KeyLimit, ModelName, RollbackParams,
+    ClientPolicy, DesiredParams, DesiredResult, Empty, Fault, FaultCode, ModelName, RollbackParams,
     RollbackResult, Standing, StatisticsParams, StatisticsResult, method, time::unix_seconds,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
 use crate::{gateway::backend::ClusterBackend, stations::standby::confirmation::PairChange};
+
+/// How long another gateway gets to report its usage: less than a command waits for this one.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 type FaultFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
@@ -51,9 +57,9 @@ impl Management for ClusterBackend {
         })
     }
 
-    fn update_key(&self, id: ApiKeyId, limit: Option<KeyLimit>, by: String) -> FaultFuture<'_, ()> {
+    fn update_key(&self, id: ApiKeyId, policy: ClientPolicy, by: String) -> FaultFuture<'_, ()> {
         Box::pin(async move {
-            self.authority()?.run(move |authority, now| authority.update_key(&by, id, limit, now)).await
+            self.authority()?.run(move |authority, now| authority.update_key(&by, id, &policy, now)).await
         })
     }
 
@@ -124,6 +130,32 @@ impl Management for ClusterBackend {
                 Some(Reading { node, resources: resources.ok()?, inferences })
             });
             readings.collect()
+        })
+    }
+
+    fn usage_elsewhere(
+        &self,
+        query: UsageQuery,
+        deadline: Instant,
+    ) -> FaultFuture<'_, Vec<(String, Option<UsageReport>)>> {
+        Box::pin(async move {
+            let (own, mut away) = (self.local.state().node, self.gateways.all());
+            let others = fan_out::other_gateways(self.cluster_state.roster().rows(), own);
+            let deadline = deadline.min(Instant::now() + USAGE_TIMEOUT);
+            let results = self.call_all(&others, roles::USAGE_FORWARD, &query, deadline).await;
+            let mut parts = Vec::new();
+            for (other, result) in others.into_iter().zip(results) {
+                away.remove(&other.to.node);
+                match result {
+                    Err(AskError::Refused(fault)) if fault.code == FaultCode::LimitExceeded => {
+                        return Err(fault);
+                    }
+                    result => parts.push((other.name, result.ok())),
+                }
+            }
+            away.retain(|node, sighting| *node != own && query.since / 86_400 <= sighting.day);
+            parts.extend(away.into_values().map(|sighting| (sighting.name, None)));
+            Ok(parts)
         })
     }
 

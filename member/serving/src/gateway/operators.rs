@@ -90,7 +90,8 @@ impl Operators {
                 "params: role: a token cannot grant the role admin; on the CA host: lineside certs admin";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        let (token, expires) = ca.invite(TokenOrder { role, name, lifetime: TOKEN_LIFETIME }).await?;
+        let (token, expires) =
+            ca.invite(TokenOrder { role, name, lifetime: TOKEN_LIFETIME, policy: None }).await?;
         let expires = unix_seconds(expires);
         let id = token.id().to_string();
         let token = token.at(vec![address.to_string()]);

@@ -1,6 +1,7 @@
 //! The methods that this member serves to peers and commands.
 
-pub(crate) mod cluster_watch;
+pub(crate) mod client_policy;
+mod cluster_watch;
 mod holdings;
 pub mod mesh_adapters;
 mod rollout;

@@ -9,8 +9,10 @@
 //! inference, because it calls only nodes, which respond or reject. A gateway never accepts from a member a method that
 //! it would fan out to all nodes, because a standalone gateway may be among the targets.
 //!
+//! A client's call first meets the policy of its certificate (`client_policy`).
+//!
 //! These methods go to the gateway for every caller: `jobs.*`, because it stores the jobs, `gateway.activity`,
-//! `upstreams.*`, `stations.list` and `stations.trigger`. `records.query` and `records.forward` also need a gateway.
+//! `upstreams.*`, `usage.*`, `stations.list` and `stations.trigger`. `records.query` and `records.forward` also need a gateway.
 //! The exception is `jobs.engine.connect`: a member may replicate jobs without a gateway. `stations.forward` and
 //! `stations.camera` concern this member's own stations, and any member serves `stations.switch`.
 //!
@@ -39,7 +41,7 @@ use lineside_member_control::{
 use lineside_mesh::{Incoming, Mesh, Served, Service};
 use lineside_node::NodeService;
 use lineside_wire::{
-    CallMark, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, StatisticsResult,
+    CallMark, Empty, Enrolled, Fault, FaultCode, Health, ModelParams, PayloadBuilder, Role, StatisticsResult,
     decode_part,
     display::excerpt,
     gateway_method, method,
@@ -50,7 +52,7 @@ use tokio_util::task::TaskTracker;
 use super::{cluster_watch, holdings, rollout};
 use crate::{
     audit::author,
-    gateway::budgets,
+    gateway::{budgets, known_gateways::KnownGateways, usage::UsageKeeper},
     records,
     stations::{self, Directory, standby},
 };
@@ -75,8 +77,12 @@ pub struct MemberService {
     pub pieces: Option<Arc<PieceServer>>,
     /// Replicates jobs, if the settings name this member.
     pub engine: Arc<LocalServer>,
+    /// The budgets of upstreams, and the quotas of clients. Set if the member has a gateway.
+    pub budgets: OnceLock<Vec<Arc<Budgets>>>,
+    /// Empty unless the member has a gateway.
+    pub(crate) gateways: Arc<KnownGateways>,
     /// Set if the member has a gateway.
-    pub budgets: OnceLock<Arc<Budgets>>,
+    pub usage: OnceLock<UsageKeeper>,
     /// Set once the listening mesh exists, over which the gateway calls nodes.
     pub gateway: OnceLock<GatewayRpc>,
     /// The gateway's pool, which is set together with `gateway`.
@@ -101,6 +107,18 @@ pub struct MemberService {
 
 impl Service for MemberService {
     fn serve(&self, call: Incoming) -> Served {
+        if call.peer.role == Role::Client { self.serve_client(call) } else { self.dispatch(call) }
+    }
+
+    fn abandoned(&self) {
+        if let Some(node) = &self.node {
+            node.abandoned();
+        }
+    }
+}
+
+impl MemberService {
+    pub(super) fn dispatch(&self, call: Incoming) -> Served {
         match call.method.as_str() {
             method::PING => ping(call),
             method::MEMBER_STATE => {
@@ -135,7 +153,9 @@ impl Service for MemberService {
             method::MEMBER_SETTINGS => self.member_settings(call),
             roles::SETTINGS_SUPERSEDED => self.settings.serve_superseded(call),
             method::CLUSTER_WATCH => match self.cluster_state.get() {
-                Some(cluster_state) => cluster_watch::serve(call, Arc::clone(cluster_state)),
+                Some(cluster_state) => {
+                    cluster_watch::serve(call, Arc::clone(cluster_state), self.credentials.clone())
+                }
                 None => reject(call, &starting()),
             },
             method::MODELS_MANIFEST
@@ -150,7 +170,8 @@ impl Service for MemberService {
                 Ok(params) => respond(call, &self.desired.page(&params)),
                 Err(fault) => reject(call, &fault),
             },
-            method::BUDGET_BORROW => budgets::serve(self.budgets.get(), call),
+            method::BUDGET_BORROW => budgets::serve(self.budgets.get().map_or(&[], Vec::as_slice), call),
+            roles::GATEWAYS_KNOWN => respond(call, &self.gateways.all()),
             method::JOBS_ENGINE_CONNECT => self.engine.serve(call),
             name if name.starts_with(JOBS_PREFIX) => self.jobs(call),
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
@@ -168,6 +189,8 @@ impl Service for MemberService {
             },
             method::GATEWAY_ACTIVITY
             | gateway_method::REQUESTS_LIST
+            | gateway_method::USAGE_QUERY
+            | roles::USAGE_FORWARD
             | method::UPSTREAMS_LIST
             | method::UPSTREAMS_CHECK
             | roles::STATIONS_LIST
@@ -176,14 +199,6 @@ impl Service for MemberService {
         }
     }
 
-    fn abandoned(&self) {
-        if let Some(node) = &self.node {
-            node.abandoned();
-        }
-    }
-}
-
-impl MemberService {
     /// Creates the service. Until its gateway and discovery are set, it serves only the methods that need neither.
     pub fn new(
         local: Arc<LocalMember>,
@@ -207,6 +222,8 @@ impl MemberService {
             pieces,
             engine: Arc::default(),
             budgets: OnceLock::new(),
+            gateways: Arc::default(),
+            usage: OnceLock::new(),
             gateway,
             pool: OnceLock::new(),
             own_node_gateway: OnceLock::new(),
@@ -492,12 +509,12 @@ fn ping(call: Incoming) -> Served {
     Served::Done
 }
 
-fn respond<R: serde::Serialize>(call: Incoming, result: &R) -> Served {
+pub(super) fn respond<R: serde::Serialize>(call: Incoming, result: &R) -> Served {
     call.reply.answer(result, None, PayloadBuilder::new());
     Served::Done
 }
 
-fn reject(call: Incoming, fault: &Fault) -> Served {
+pub(super) fn reject(call: Incoming, fault: &Fault) -> Served {
     call.reply.fail(fault, None);
     Served::Done
 }

@@ -60,7 +60,7 @@ impl Schedule {
             let prompt = self.slots[at].tokens.clone();
             let completion_max = request.tokens_max - prompt.len();
             let slot_request =
-                SlotRequest { id, prompt, completion_max, caller: request.caller, priority: 0 };
+                SlotRequest { id, prompt, completion_max, caller: request.caller, priority: 0.into() };
             let swap = self.end(id);
             self.waiting.push(Waiting { slot_request, reserved: doubled, paused: Some(request) });
             return Some(Growth { id, displaced: displaced(cache, doubled), resize: None, swap });

@@ -12,7 +12,7 @@ const fn with_slots(slots: usize) -> Limits {
 const SMALL: Limits = Limits { cache: Capacity { slots: 4, context: 100, tokens: 100 }, waiting: 3 };
 
 fn slot_request(id: u64, prompt: &[u32], completion_max: usize) -> SlotRequest {
-    SlotRequest { id, prompt: prompt.to_vec(), completion_max, caller: id, priority: 0 }
+    SlotRequest { id, prompt: prompt.to_vec(), completion_max, caller: id, priority: 0.into() }
 }
 
 /// Prefills the next chunk. After the last one, starts decoding with the token 900.
@@ -211,7 +211,9 @@ fn requests_are_ordered_by_priority_and_then_by_their_caller_s_load() {
     let mut schedule = Schedule::new(with_slots(1));
     let mut order = Vec::new();
     for (id, caller, priority) in [(1, 1, 0), (2, 1, 2), (3, 2, 1)] {
-        schedule.offer(SlotRequest { caller, priority, ..slot_request(id, &[1; 5], 5) }).unwrap();
+        schedule
+            .offer(SlotRequest { caller, priority: priority.into(), ..slot_request(id, &[1; 5], 5) })
+            .unwrap();
     }
     while let Some((id, ..)) = prefill(&mut schedule) {
         order.push(id);

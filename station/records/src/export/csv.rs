@@ -127,7 +127,8 @@ pub fn row_with(record: &Record, more: &[&str], separator: Separator) -> String 
 }
 
 /// A cell that a spreadsheet shows as it is written.
-fn text(value: &str) -> String {
+#[must_use]
+pub fn text(value: &str) -> String {
     let value = one_line(value);
     let mut cell = String::from(if is_kept(&value) { "" } else { "'" });
     for (index, piece) in value.split(';').enumerate() {

@@ -1,12 +1,11 @@
 //! Decides which keys a caller may create, update and revoke: only those whose rights do not exceed its own. Pure.
 
-use std::{num::NonZeroU32, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, ApiKeyRow};
-use lineside_wire::time::unix_seconds;
-use lineside_wire::{ApiKey, KeyLimit, KeyMethods, Rate, matches_pattern, method};
+use lineside_wire::{ClientPolicy, KeyLimit, KeyMethods, Quota, matches_pattern, method, time::unix_seconds};
 
-use super::{Auth, Caller, KeyRing, Who};
+use super::{Auth, Caller, Who};
 
 /// The methods allowed to a key that outlives the login that created it, so that an intercepted login cannot leave an
 /// operator's key behind.
@@ -21,7 +20,7 @@ const LASTING_METHODS: [&str; 7] = [
 ];
 
 /// A rate in requests per second, and a burst.
-type Quota = (f64, u32);
+type Allowance = (f64, u32);
 
 /// How a key would exceed its caller's own.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,55 +31,43 @@ pub enum Excess {
     /// It expires later.
     #[error("{0}")]
     Lifetime(String),
-    /// It has a higher rate limit.
+    /// It has a higher rate limit, quota or priority.
     #[error("{0}")]
     Rate(String),
 }
 
 /// The bounds of the keys that one caller manages.
 pub struct Delegation {
-    /// The caller's key. `None` for an admin's certificate, which has no bounds.
-    own: Option<Arc<ApiKey>>,
-    /// The exact limits of all keys.
-    keys: Arc<KeyRing>,
+    /// The policy of the caller's key. `None` for an admin's certificate, which has no bounds.
+    own: Option<ClientPolicy>,
+    /// When the caller's key expires.
+    own_expiry: Option<u64>,
     is_login: bool,
     /// Whether the caller is a login that was given the passphrase of the CA key.
     has_passphrase: bool,
     /// The CA key has a passphrase that the member lacks.
     is_ca_locked: bool,
     /// The gateway's limit for keys without their own.
-    default_quota: Option<Quota>,
+    default_limit: Option<Allowance>,
     /// The current time, in seconds since 1970.
     now: u64,
-}
-
-/// A request for a new key. Omitted fields default to those of the caller's own key.
-#[derive(Debug, Default)]
-pub struct KeyRequest {
-    pub name: String,
-    pub methods: Vec<String>,
-    pub models: Option<Vec<String>>,
-    pub lifetime: Option<Duration>,
-    pub rate: Option<Rate>,
-    pub burst: Option<u32>,
-    pub local_only: Option<bool>,
 }
 
 impl Auth {
     /// The bounds of a caller that may manage keys.
     pub fn delegation(&self, caller: &Caller) -> Delegation {
-        let own = match &caller.who {
-            Who::Key(key) => Some(Arc::clone(key)),
+        let key = match &caller.who {
+            Who::Key(key) => Some(key),
             Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => None,
         };
         let config = self.config.get();
         Delegation {
-            is_login: own.as_ref().is_some_and(|key| self.is_login(key)),
+            is_login: key.is_some_and(|key| self.is_login(key)),
             has_passphrase: self.has_passphrase(caller),
             is_ca_locked: false,
-            own,
-            keys: self.keys.load_full(),
-            default_quota: (config.client_rate() > 0.0).then_some((config.client_rate(), config.burst)),
+            own: caller.policy(ClientPolicy::clone),
+            own_expiry: key.and_then(|key| key.expires),
+            default_limit: (config.client_rate() > 0.0).then_some((config.client_rate(), config.burst)),
             now: unix_seconds(self.clock.now()),
         }
     }
@@ -93,66 +80,60 @@ impl Delegation {
         Self { is_ca_locked, ..self }
     }
 
-    /// Fills in a request's defaults. Also returns the key's expiry, in seconds since 1970.
+    /// The policy of a new key, as far as its request does not say otherwise: the caller's own.
+    pub fn inherited(&self) -> ClientPolicy {
+        self.own.clone().unwrap_or_default()
+    }
+
+    /// Fills in the lifetime of a new key. Also returns its expiry, in seconds since 1970.
     ///
     /// # Errors
     /// The key's rights would exceed the caller's.
-    pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), Excess> {
-        let KeyRequest { name, methods, models, lifetime, rate, burst, local_only } = request;
-        let own = self.own.as_deref();
-        let mut methods = KeyMethods::from(methods);
-        methods.local_only |= local_only.unwrap_or_else(|| own.is_some_and(|own| own.methods.local_only));
-        let models = models.or_else(|| Some(own?.models.clone())).unwrap_or_else(|| vec!["*".to_owned()]);
-        let (rate, burst) = match (rate, self.own_limit()) {
-            (None, Some(own)) => (Some(own.rate), burst.or(own.burst.map(NonZeroU32::get))),
-            _ => (rate, burst),
-        };
-        let limit = rate.map(|rate| KeyLimit::new(rate, burst.and_then(NonZeroU32::new)));
-        let latest = self.latest_expiry(&methods);
+    pub fn order(
+        &self,
+        name: String,
+        policy: ClientPolicy,
+        lifetime: Option<Duration>,
+    ) -> Result<(ApiKeyOrder, u64), Excess> {
+        let latest = self.latest_expiry(&policy.methods);
         let end = match lifetime {
             Some(lifetime) => self.now.saturating_add(lifetime.as_secs()),
             None => (self.now + API_KEY_LIFETIME.as_secs()).min(latest.unwrap_or(u64::MAX)),
         };
-        self.check_rights(&models, &methods, limit)?;
-        self.check_expiry(&methods, end)?;
+        self.check_rights(&policy)?;
+        self.check_expiry(&policy.methods, end)?;
         let lifetime = Some(Duration::from_secs(end.saturating_sub(self.now)));
-        Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end))
+        Ok((ApiKeyOrder { name, policy, lifetime }, end))
     }
 
     /// Whether the caller may see a key, which must name no model outside the caller's scope.
     pub fn sees(&self, row: &ApiKeyRow) -> bool {
-        self.own.as_ref().is_none_or(|own| row.models.iter().all(|pattern| covers_models(own, pattern)))
+        self.own
+            .as_ref()
+            .is_none_or(|own| row.policy.models.iter().all(|pattern| covers_models(own, pattern)))
     }
 
     /// # Errors
     /// The key's rights exceed the caller's.
     pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), Excess> {
-        self.check_rights(&row.models, &row.methods, self.limit_of(row))?;
+        self.check_rights(&row.policy)?;
         // A login is shorter than nearly every key, and must be able to revoke one that leaked.
-        let own_expiry = self.own.as_ref().and_then(|own| own.expires).filter(|_| !self.is_login);
+        let own_expiry = self.own_expiry.filter(|_| !self.is_login);
         if own_expiry.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
             return Err(Excess::Lifetime("it expires later than the caller's key".to_owned()));
         }
         Ok(())
     }
 
-    /// Checks that the caller could create this key, both as it is and with the new `limit`.
+    /// Checks that the caller could create this key, both as it is and with the new `policy`.
     ///
     /// # Errors
     /// The key's rights exceed the caller's.
-    pub fn may_update(&self, row: &ApiKeyRow, limit: Option<KeyLimit>) -> Result<(), Excess> {
-        self.check_rights(&row.models, &row.methods, self.limit_of(row))?;
-        self.check_rights(&row.models, &row.methods, limit)?;
-        self.check_expiry(&row.methods, row.expires.unwrap_or(u64::MAX))
-    }
-
-    fn limit_of(&self, row: &ApiKeyRow) -> Option<KeyLimit> {
-        self.keys.limit(row.id.0, KeyLimit::of_whole(row.rate, row.burst))
-    }
-
-    fn own_limit(&self) -> Option<KeyLimit> {
-        let own = self.own.as_ref()?;
-        self.keys.limit(*own.id, KeyLimit::of_whole(own.rate, own.burst))
+    pub fn may_update(&self, row: &ApiKeyRow, policy: &ClientPolicy) -> Result<(), Excess> {
+        [&row.policy, policy].into_iter().try_for_each(|policy| {
+            self.check_rights(policy)?;
+            self.check_expiry(&policy.methods, row.expires.unwrap_or(u64::MAX))
+        })
     }
 
     fn check_expiry(&self, methods: &KeyMethods, end: u64) -> Result<(), Excess> {
@@ -179,15 +160,11 @@ impl Delegation {
         {
             return Some(self.now + API_KEY_LIFETIME.as_secs());
         }
-        self.own.as_ref()?.expires
+        self.own_expiry
     }
 
-    fn check_rights(
-        &self,
-        models: &[String],
-        methods: &KeyMethods,
-        requested: Option<KeyLimit>,
-    ) -> Result<(), Excess> {
+    fn check_rights(&self, policy: &ClientPolicy) -> Result<(), Excess> {
+        let ClientPolicy { models, methods, limit, quotas, priority } = policy;
         let Some(own) = &self.own else { return Ok(()) };
         // A `*` in an entry is matched as text, and so only by a `*` of the caller's.
         if let Some(entry) = methods.patterns.iter().find(|entry| !own.methods.allows(entry)) {
@@ -199,10 +176,19 @@ impl Delegation {
         if own.methods.local_only && !methods.local_only {
             return Err(Excess::Rights("the caller is local-only, and this key is not".to_owned()));
         }
-        let (own_quota, requested) = (self.own_limit().map(quota), requested.map(quota));
-        let Some((rate, burst)) = own_quota.or(self.default_quota) else { return Ok(()) };
+        let is_kept =
+            |own: &&Quota| quotas.iter().any(|quota| quota.is_like(own) && quota.amount <= own.amount);
+        if let Some(quota) = own.quotas.iter().find(|own| !is_kept(own)) {
+            return Err(Excess::Rate(format!("the caller is limited to the quota {quota}")));
+        }
+        // A login has no priority of its own, since it is a person's.
+        if *priority < own.priority && !self.is_login {
+            return Err(Excess::Rate(format!("the caller's own priority is {}", own.priority)));
+        }
+        let (own_limit, requested) = (own.limit.map(allowance), limit.map(allowance));
+        let Some((rate, burst)) = own_limit.or(self.default_limit) else { return Ok(()) };
         // A key without a limit of its own has that of each gateway, which can be higher.
-        if requested.map_or(own_quota.is_some(), |requested| rate < requested.0 || burst < requested.1) {
+        if requested.map_or(own_limit.is_some(), |requested| rate < requested.0 || burst < requested.1) {
             return Err(Excess::Rate(format!(
                 "the caller is limited to a rate of {rate} and a burst of {burst}"
             )));
@@ -211,151 +197,140 @@ impl Delegation {
     }
 }
 
-fn quota(limit: KeyLimit) -> Quota {
+fn allowance(limit: KeyLimit) -> Allowance {
     (limit.rate.per_second(), limit.burst_size().get())
 }
 
-fn covers_models(own: &ApiKey, pattern: &str) -> bool {
+fn covers_models(own: &ClientPolicy, pattern: &str) -> bool {
     own.models.iter().any(|own| matches_pattern(own, pattern))
 }
 
 #[cfg(test)]
 mod tests {
     use lineside_certs::{ApiKeyId, ApiKeyState};
+    use lineside_wire::Priority;
 
     use super::*;
 
     const NOW: u64 = 1_000;
     const HOUR: u64 = 3_600;
 
-    fn texts(texts: &[&str]) -> Vec<String> {
-        texts.iter().map(|text| (*text).to_owned()).collect()
+    fn policy(models: &[&str], methods: &[&str]) -> ClientPolicy {
+        let texts = |texts: &[&str]| Vec::from_iter(texts.iter().map(|text| (*text).to_owned()));
+        ClientPolicy { models: texts(models), methods: texts(methods).into(), ..ClientPolicy::default() }
     }
 
-    fn of(models: &[&str], methods: &[&str], rate: Option<u32>) -> Delegation {
-        let own = ApiKey {
-            id: [1; 8].into(),
-            hash: [2; 32].into(),
-            name: "anna".to_owned(),
-            models: texts(models),
-            methods: texts(methods).into(),
-            expires: Some(NOW + HOUR),
-            rate,
-            burst: None,
-        };
+    fn limited(rate: &str, burst: u32) -> ClientPolicy {
+        let limit = rate.parse().ok().map(|rate| KeyLimit::new(rate, burst.try_into().ok()));
+        ClientPolicy { limit, ..policy(&["*"], &["infer"]) }
+    }
+
+    fn of(own: ClientPolicy) -> Delegation {
         Delegation {
-            own: Some(Arc::new(own)),
-            keys: Arc::default(),
+            own: Some(own),
+            own_expiry: Some(NOW + HOUR),
             is_login: false,
             has_passphrase: false,
             is_ca_locked: false,
-            default_quota: None,
+            default_limit: None,
             now: NOW,
         }
     }
 
-    fn key_request(methods: &[&str]) -> KeyRequest {
-        KeyRequest { methods: texts(methods), ..KeyRequest::default() }
+    fn row(policy: ClientPolicy, expires: Option<u64>) -> ApiKeyRow {
+        let (id, name) = (ApiKeyId([3; 8]), "mes".to_owned());
+        ApiKeyRow {
+            id,
+            name,
+            policy,
+            created: None,
+            expires,
+            previous_expires: None,
+            state: ApiKeyState::Live,
+        }
+    }
+
+    impl Delegation {
+        fn end_of(&self, policy: ClientPolicy) -> Option<u64> {
+            self.order(String::new(), policy, None).ok().map(|(_, end)| end)
+        }
+
+        fn grants(&self, policy: ClientPolicy) -> bool {
+            self.end_of(policy).is_some()
+        }
     }
 
     #[test]
     fn what_is_left_out_is_the_callers_own() {
-        let own = of(&["weld-*"], &["infer", "local-only"], Some(5));
-        let (order, end) = own.order(key_request(&["infer"])).unwrap();
-        assert_eq!(
-            (order.models, order.methods),
-            (texts(&["weld-*"]), texts(&["infer", "local-only"]).into())
-        );
-        assert_eq!((order.rate, end), ("5".parse().ok(), NOW + HOUR));
+        let own =
+            ClientPolicy { limit: limited("5", 0).limit, ..policy(&["weld-*"], &["infer", "local-only"]) };
+        let caller = of(own.clone());
+        assert_eq!((caller.inherited(), caller.end_of(own.clone())), (own, Some(NOW + HOUR)));
     }
 
     #[test]
     fn a_pattern_is_covered_only_by_one_that_matches_all_that_it_matches() {
-        let own = of(&["weld-*", "*-v2"], &["infer", "models.*"], None);
-        let with =
-            |model: &str| own.order(KeyRequest { models: Some(texts(&[model])), ..key_request(&["infer"]) });
-        assert!(["weld-a", "weld-*", "weld-a*", "a*-v2"].iter().all(|model| with(model).is_ok()));
-        assert!(["*", "weld*", "*weld-a", "*-v*"].iter().all(|model| with(model).is_err()));
-        assert!(own.order(key_request(&["models.l*"])).is_ok() && own.order(key_request(&["*"])).is_err());
-        assert!(of(&["*"], &["*"], None).order(key_request(&["records"])).is_err());
+        let own = of(policy(&["weld-*", "*-v2"], &["infer", "models.*"]));
+        let with = |model: &&str| own.grants(policy(&[model], &["infer"]));
+        assert!(["weld-a", "weld-*", "weld-a*", "a*-v2"].iter().all(with));
+        assert!(!["*", "weld*", "*weld-a", "*-v*"].iter().any(with));
+        assert!(own.grants(policy(&["weld-a"], &["models.l*"])) && !own.grants(policy(&["weld-a"], &["*"])));
+        assert!(!of(ClientPolicy::default()).grants(policy(&["*"], &["records"])));
     }
 
     #[test]
     fn a_rate_of_its_own_does_not_lift_that_of_the_gateway() {
-        let own = Delegation { default_quota: Some((10.0, 20)), ..of(&["*"], &["infer"], None) };
-        let with = |rate: Option<&str>, burst| {
-            own.order(KeyRequest {
-                rate: rate.map(|rate| rate.parse().unwrap()),
-                burst,
-                ..key_request(&["infer"])
-            })
-            .is_ok()
-        };
-        assert!(with(None, None) && with(Some("10"), Some(20)));
-        assert!(!with(Some("11"), None) && !with(Some("1"), Some(21)));
+        let own = Delegation { default_limit: Some((10.0, 20)), ..of(limited("", 0)) };
+        assert!(own.grants(limited("", 0)) && own.grants(limited("10", 20)));
+        assert!(!own.grants(limited("11", 0)) && !own.grants(limited("1", 21)));
     }
 
     #[test]
-    fn a_fraction_is_inherited_and_bounds_new_keys_and_updates_exactly() {
-        let limit = |rate: &str| Some(KeyLimit::new(rate.parse().unwrap(), None));
-        let own = of(&["*"], &["infer"], Some(1));
-        let key = ApiKey::clone(own.own.as_ref().unwrap());
-        let child = ApiKey { id: [3; 8].into(), ..key.clone() };
-        let keys = KeyRing::new([(key, limit("30/min")), (child, limit("10/min"))], &KeyRing::default());
-        let own = Delegation { keys: Arc::new(keys), ..own };
-        let order = |rate: Option<&str>| {
-            let rate = rate.map(|rate| rate.parse().unwrap());
-            own.order(KeyRequest { rate, ..key_request(&["infer"]) })
-                .ok()
-                .map(|(order, _)| order.rate.unwrap().to_string())
-        };
-        assert_eq!(order(None), Some("30/min".to_owned()));
-        assert_eq!([order(Some("0.5")).is_some(), order(Some("31/min")).is_some()], [true, false]);
+    fn a_fraction_bounds_new_keys_and_updates_exactly() {
+        let own = of(limited("30/min", 0));
+        assert!(own.grants(limited("0.5", 0)) && !own.grants(limited("31/min", 0)));
 
-        let row = ApiKeyRow {
-            id: ApiKeyId([3; 8]),
-            name: "mes".to_owned(),
-            models: texts(&["*"]),
-            methods: texts(&["infer"]).into(),
-            created: None,
-            expires: Some(NOW + HOUR),
-            rate: Some(1),
-            burst: None,
-            state: ApiKeyState::Live,
+        let child = row(limited("10/min", 0), Some(NOW + HOUR));
+        assert_eq!((own.may_revoke(&child), own.may_update(&child, &limited("30/min", 0))), (Ok(()), Ok(())));
+        assert!(["31/min", ""].iter().all(|rate| own.may_update(&child, &limited(rate, 0)).is_err()));
+        let (faster, lasting) = (row(limited("1", 0), child.expires), row(child.policy, None));
+        assert!([faster, lasting].iter().all(|row| own.may_update(row, &limited("1/min", 0)).is_err()));
+    }
+
+    #[test]
+    fn a_key_gives_no_more_quota_or_priority_than_it_has() {
+        let with = |quotas: &[&str], priority| {
+            let quotas = quotas.iter().map(|quota| quota.parse().unwrap()).collect();
+            ClientPolicy { quotas, priority, ..ClientPolicy::default() }
         };
-        assert_eq!((own.may_revoke(&row), own.may_update(&row, limit("30/min"))), (Ok(()), Ok(())));
-        assert!(own.may_update(&row, limit("31/min")).is_err() && own.may_update(&row, None).is_err());
-        let faster = ApiKeyRow { id: ApiKeyId([4; 8]), ..row.clone() };
-        let lasting = ApiKeyRow { expires: None, ..row };
-        assert!([faster, lasting].iter().all(|row| own.may_update(row, limit("1/min")).is_err()));
+        let own = of(with(&["100/day"], Priority::Normal));
+        assert!(own.grants(with(&["100/day", "tokens=5/month"], Priority::Low)));
+        for quotas in [&[][..], &["101/day"], &["100/month"], &["tokens=100/day"]] {
+            assert!(!own.grants(with(quotas, Priority::Normal)), "{quotas:?}");
+        }
+        assert!(!own.grants(with(&["100/day"], Priority::High)));
+        assert!(Delegation { is_login: true, ..own }.grants(with(&["100/day"], Priority::High)));
     }
 
     #[test]
     fn only_a_clients_key_outlives_a_login_which_revokes_keys_of_any_age() {
-        let key = of(&["*"], &["infer", "records"], None);
-        let row = ApiKeyRow {
-            id: ApiKeyId([3; 8]),
-            name: "mes".to_owned(),
-            models: texts(&["*"]),
-            methods: texts(&["records"]).into(),
-            created: None,
-            expires: None,
-            rate: None,
-            burst: None,
-            state: ApiKeyState::Live,
-        };
-        assert!(key.may_revoke(&row).is_err());
+        let (client, reader) = (|| policy(&["*"], &["infer"]), || policy(&["*"], &["infer", "records"]));
+        let (key, lasting) = (of(reader()), row(reader(), None));
+        assert!(key.may_revoke(&lasting).is_err());
         let login = Delegation { is_login: true, ..key };
-        assert_eq!(login.may_revoke(&row), Ok(()));
-        assert_eq!(login.order(key_request(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
-        assert_eq!(login.order(key_request(&["infer", "records"])).unwrap().1, NOW + HOUR);
+        assert_eq!(login.may_revoke(&lasting), Ok(()));
+        assert_eq!(
+            [client(), reader()].map(|it| login.end_of(it)),
+            [Some(NOW + 365 * 24 * HOUR), Some(NOW + HOUR)]
+        );
         let longer = Some(Duration::from_secs(HOUR + 1));
-        assert!(login.order(KeyRequest { lifetime: longer, ..key_request(&["records"]) }).is_err());
+        assert!(login.order(String::new(), reader(), longer).is_err());
         let locked = login.with_ca_locked(true);
-        assert_eq!(locked.order(key_request(&["infer"])).unwrap().1, NOW + HOUR);
-        let lasting = KeyRequest { lifetime: Some(Duration::from_secs(2 * HOUR)), ..key_request(&["infer"]) };
-        assert!(locked.order(lasting).unwrap_err().to_string().contains("passphrase"));
+        assert_eq!(locked.end_of(client()), Some(NOW + HOUR));
+        assert!(
+            locked.order(String::new(), client(), longer).unwrap_err().to_string().contains("passphrase")
+        );
         let trusted = Delegation { has_passphrase: true, ..locked };
-        assert_eq!(trusted.order(key_request(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
+        assert_eq!(trusted.end_of(client()), Some(NOW + 365 * 24 * HOUR));
     }
 }

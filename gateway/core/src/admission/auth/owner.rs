@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use http::HeaderMap;
 use lineside_certs::ApiKeyId;
 use lineside_jobs::Owner;
-use lineside_wire::{RequestClient, Role, gateway_method};
+use lineside_wire::{ClientPolicy, RequestClient, Role, gateway_method};
 
 use super::{Caller, Who};
 use crate::{
@@ -19,10 +19,11 @@ use crate::{
 impl Caller {
     /// Creates a caller without a connection, which is already authenticated and charged: the owner of a running job,
     /// or the client of another gateway.
-    pub fn internal(who: Who) -> Self {
+    pub fn internal(owner: Owner, is_operator: bool) -> Self {
         Self {
             address: Ipv4Addr::UNSPECIFIED.into(),
-            who,
+            who: Who::Internal { owner, is_operator },
+            account: None,
             charged: ClientKey::Paid,
             batch: None,
             is_peer: false,
@@ -69,7 +70,9 @@ impl Caller {
         match &self.who {
             Who::Key(key) => &key.name,
             Who::Certificate(peer) => &peer.name,
-            Who::Anonymous(_) | Who::Internal { .. } => "",
+            Who::Anonymous(_) | Who::Internal { .. } => {
+                self.account.as_ref().map_or("", |account| &account.name)
+            }
         }
     }
 
@@ -100,7 +103,9 @@ impl Caller {
     pub fn is_operator(&self) -> bool {
         match &self.who {
             Who::Anonymous(_) => false,
-            Who::Key(key) => key.methods.allows(gateway_method::JOBS_ALL) && !self.is_scoped(),
+            Who::Key(_) => {
+                self.policy(|it| it.methods.allows(gateway_method::JOBS_ALL) && !it.is_scoped()) == Some(true)
+            }
             Who::Certificate(peer) => peer.role != Role::Client,
             Who::Internal { is_operator, .. } => *is_operator,
         }
@@ -108,12 +113,15 @@ impl Caller {
 
     /// Whether the caller's requests and jobs must not be sent to an upstream.
     pub fn is_local_only(&self) -> bool {
-        match &self.who {
-            Who::Key(key) => key.methods.local_only,
-            // Another gateway passes on only the id of a key, so its restriction is assumed.
-            Who::Internal { owner, .. } => matches!(owner, Owner::Key(_)),
-            Who::Anonymous(_) | Who::Certificate(_) => false,
-        }
+        // Another gateway passes on only the id of a key, so its restriction is assumed.
+        let is_forwarded_key = matches!(self.who, Who::Internal { owner: Owner::Key(_), .. });
+        self.policy(|policy| policy.methods.local_only).unwrap_or(is_forwarded_key)
+    }
+
+    /// Reads the caller's present policy, if it has one.
+    #[inline]
+    pub fn policy<T>(&self, read: impl FnOnce(&ClientPolicy) -> T) -> Option<T> {
+        self.account.as_ref().map(|account| read(&account.terms().policy))
     }
 
     /// Whether the caller may use a job, file or batch of this owner, whose id it has.

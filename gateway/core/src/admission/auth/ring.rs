@@ -1,72 +1,106 @@
-//! The current API keys, and the verification of a presented key.
+//! The current API keys and certificates with a policy, and the verification of a presented key.
 
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
-use lineside_certs::WholeApiKey;
-use lineside_wire::{ApiKey, KeyLimit};
+use lineside_certs::{ListedClient, WholeApiKey};
+use lineside_wire::{ApiKey, KeyLimit, NodeId, Priority};
 
-use crate::admission::{limit::Limiter, results::ResultCounters};
+use super::account::{Account, Terms};
+use crate::admission::{
+    limit::{ClientKey, Limiter},
+    quota::Quotas,
+    results::ResultCounters,
+};
 
-/// Every key of the cluster, by its id.
+/// Every client of the cluster that has a policy, by its id.
 #[derive(Default)]
 pub struct KeyRing {
     /// Among a few keys, a search is cheaper than a hash.
     by_id: BTreeMap<[u8; 8], Entry>,
-    /// The limiters of keys that have their own limit. Keys with equal limits share a limiter, with a bucket each.
+    /// The limiters of clients that have their own limit. Those with equal limits share a limiter, with a bucket each.
     own: HashMap<KeyLimit, Arc<Limiter>>,
 }
 
 struct Entry {
-    key: Arc<ApiKey>,
+    client: ClientKey,
+    /// The key with each of its secrets, the newest first.
+    keys: Vec<Arc<ApiKey>>,
+    account: Arc<Account>,
     own: Option<(KeyLimit, Arc<Limiter>)>,
     requests: Arc<ResultCounters>,
 }
 
 impl KeyRing {
-    /// Creates a ring with these keys and their limits. Limiters and counters of `before` keep their state.
-    pub fn new(keys: impl IntoIterator<Item = (ApiKey, Option<KeyLimit>)>, before: &Self) -> Self {
+    /// Creates a ring with these clients. The accounts of `before` get their new policies, and its limiters and counters
+    /// keep their state.
+    pub(crate) fn new(
+        clients: impl IntoIterator<Item = ListedClient>,
+        before: &Self,
+        quotas: &Quotas,
+    ) -> Self {
         let mut ring = Self::default();
-        for (key, limit) in keys {
-            let own = limit.map(|limit| {
+        for ListedClient { id, name, policy, keys, holder } in clients {
+            let own = policy.limit.map(|limit| {
                 let new =
                     || before.own.get(&limit).cloned().unwrap_or_else(|| Limiter::for_key(limit).into());
                 (limit, Arc::clone(ring.own.entry(limit).or_insert_with(new)))
             });
-            let requests = before.requests(*key.id).cloned().unwrap_or_default();
-            ring.by_id.insert(*key.id, Entry { key: Arc::new(key), own, requests });
+            let terms = Terms { quotas: quotas.of(id, &policy.quotas), policy };
+            let (account, requests) = match before.by_id.get(&id) {
+                Some(Entry { account, requests, .. }) => {
+                    account.update(terms);
+                    (Arc::clone(account), Arc::clone(requests))
+                }
+                None => (Account::new(id, name, terms), Arc::default()),
+            };
+            let (client, keys) =
+                (holder.map_or(ClientKey::Key(id), ClientKey::Peer), keys.into_iter().map(Arc::new));
+            ring.by_id.insert(id, Entry { client, keys: keys.collect(), account, own, requests });
         }
         ring
     }
 
-    /// Returns the key that matches `text`, if it is valid at `now`, in seconds since 1970.
-    pub fn find(&self, text: &[u8], now: u64) -> Option<Arc<ApiKey>> {
+    /// Returns the key that matches `text` with its account, if it is valid at `now`, in seconds since 1970.
+    pub fn find(&self, text: &[u8], now: u64) -> Option<(Arc<ApiKey>, Arc<Account>)> {
         let presented: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let known = &self.by_id.get(&presented.id().0)?.key;
-        (presented.is(known) && !known.is_over(now)).then(|| Arc::clone(known))
+        let entry = self.by_id.get(&presented.id().0)?;
+        let key = entry.keys.iter().find(|known| !known.is_over(now) && presented.is(known))?;
+        Some((Arc::clone(key), Arc::clone(&entry.account)))
     }
 
-    /// The key with this id, if it is valid now.
-    pub fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
-        self.by_id.get(&id).map(|entry| &entry.key).filter(|key| !key.is_over(now)).cloned()
+    /// The key with this id and its account, if it is valid now.
+    pub fn get(&self, id: [u8; 8], now: u64) -> Option<(Arc<ApiKey>, Arc<Account>)> {
+        let entry = self.by_id.get(&id)?;
+        let key = entry.keys.first().filter(|key| !key.is_over(now))?;
+        Some((Arc::clone(key), Arc::clone(&entry.account)))
     }
 
-    /// Whether a previously verified key is still valid.
+    /// Whether a previously verified secret is still valid.
     pub fn has(&self, key: &ApiKey, now: u64) -> bool {
-        !key.is_over(now) && self.by_id.get(&*key.id).is_some_and(|known| known.key.hash == key.hash)
+        let is_valid = |known: &Arc<ApiKey>| known.hash == key.hash && !known.is_over(now);
+        self.by_id.get(&*key.id).is_some_and(|entry| entry.keys.iter().any(is_valid))
     }
 
-    /// Returns the own limit of the key with this id, or `otherwise` if the ring lacks that key.
-    pub(crate) fn limit(&self, id: [u8; 8], otherwise: Option<KeyLimit>) -> Option<KeyLimit> {
-        self.by_id.get(&id).map_or(otherwise, |entry| entry.own.as_ref().map(|(limit, _)| *limit))
+    /// The account of a certificate's holder, if it has a policy.
+    pub(super) fn of_holder(&self, node: NodeId) -> Option<Arc<Account>> {
+        self.entry(ClientKey::Peer(node)).map(|entry| Arc::clone(&entry.account))
     }
 
-    /// Returns the limiter of the key with this id, if it has its own. An open connection holds its key as it was, so
-    /// only the id leads to the current limit.
-    pub(crate) fn limiter(&self, id: [u8; 8]) -> Option<&Limiter> {
-        self.by_id.get(&id)?.own.as_ref().map(|(_, limiter)| &**limiter)
+    /// Returns every account, with the key under which it is charged.
+    pub fn accounts(&self) -> impl Iterator<Item = (ClientKey, &Account)> {
+        self.by_id.values().map(|entry| (entry.client, &*entry.account))
+    }
+
+    pub(crate) fn priority(&self, client: ClientKey) -> Priority {
+        self.entry(client).map(|entry| entry.account.terms().policy.priority).unwrap_or_default()
+    }
+
+    /// Returns the limiter of a client, if it has its own.
+    pub(crate) fn limiter(&self, client: ClientKey) -> Option<&Limiter> {
+        self.entry(client)?.own.as_ref().map(|(_, limiter)| &**limiter)
     }
 
     pub(crate) fn limiters(&self) -> impl Iterator<Item = &Limiter> {
@@ -80,10 +114,20 @@ impl KeyRing {
 
     /// Returns the id and the request counters of every key.
     pub(crate) fn all_requests(&self) -> impl Iterator<Item = ([u8; 8], &Arc<ResultCounters>)> {
-        self.by_id.iter().map(|(id, entry)| (*id, &entry.requests))
+        let keys = self.by_id.iter().filter(|(_, entry)| !entry.keys.is_empty());
+        keys.map(|(id, entry)| (*id, &entry.requests))
     }
 
     pub fn forget_idle(&self) {
         self.limiters().for_each(Limiter::forget_idle);
+    }
+
+    fn entry(&self, client: ClientKey) -> Option<&Entry> {
+        let id = match client {
+            ClientKey::Key(id) => id,
+            ClientKey::Peer(node) => node.client_id(),
+            _ => return None,
+        };
+        self.by_id.get(&id).filter(|entry| entry.client == client)
     }
 }

@@ -57,7 +57,7 @@ fn certificate(role: Role) -> Arc<PeerIdentity> {
 #[test]
 fn a_key_is_valid_until_its_end_and_only_whole() {
     let key = ApiKey { expires: Some(1_000), ..api_key(&["*"], &["infer"]) };
-    let ring = KeyRing::new([(key, None)], &KeyRing::default());
+    let ring = KeyRing::new([key.into()], &KeyRing::default(), &Quotas::default());
     assert!(ring.find(TEXT.as_bytes(), 999).is_some());
     assert!(ring.find(TEXT.as_bytes(), 1_000).is_none(), "its time is over");
     for wrong in
@@ -66,7 +66,10 @@ fn a_key_is_valid_until_its_end_and_only_whole() {
         assert!(ring.find(wrong.as_bytes(), 1).is_none(), "{wrong}");
     }
     assert!(ring.find(&[0xff; 64], 1).is_none());
-    assert!(KeyRing::new(Vec::new(), &ring).find(TEXT.as_bytes(), 1).is_none(), "revoked");
+    assert!(
+        KeyRing::new(Vec::new(), &ring, &Quotas::default()).find(TEXT.as_bytes(), 1).is_none(),
+        "revoked"
+    );
 }
 
 #[test]
@@ -75,13 +78,13 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
         let shared = Shared::new(optional_keys());
         shared.auth.set_keys(vec![api_key(&["*"], methods)]);
         let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
-        let job = Caller::internal(Who::Key(shared.auth.key_of([0x1a; 8]).unwrap()));
+        let job = shared.auth.job_owner(Owner::Key([0x1a; 8])).unwrap();
         (caller.is_local_only(), job.is_local_only(), shared.auth.allows(&caller, Permission::Infer, None))
     };
     assert_eq!(caller(&["infer", "local-only"]), (true, true, true));
     assert_eq!(caller(&["models.list", "local-only"]), (true, true, false));
     assert_eq!(caller(&["*"]), (false, false, true));
-    let forwarded = |owner| Caller::internal(Who::Internal { owner, is_operator: false }).is_local_only();
+    let forwarded = |owner| Caller::internal(owner, false).is_local_only();
     assert!(forwarded(Owner::Key([0x1a; 8])) && !forwarded(Owner::Loopback));
 }
 
@@ -89,16 +92,21 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
 async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
     let key = api_key(&["*"], &["infer"]);
     let ring = |burst: Option<u32>, before: &KeyRing| {
-        KeyRing::new([(key.clone(), KeyLimit::of_whole(burst.and(Some(1)), burst))], before)
+        KeyRing::new(
+            [ApiKey { rate: burst.and(Some(1)), burst, ..key.clone() }.into()],
+            before,
+            &Quotas::default(),
+        )
     };
-    let charged =
-        |ring: &KeyRing| ring.limiter(*key.id).expect("its own").charge(ClientKey::Key(*key.id), 2).is_ok();
+    let charged = |ring: &KeyRing| {
+        ring.limiter(ClientKey::Key(*key.id)).expect("its own").charge(ClientKey::Key(*key.id), 2).is_ok()
+    };
     let first = ring(Some(2), &KeyRing::default());
     assert!(charged(&first));
     let second = ring(Some(2), &first);
     assert!(!charged(&second), "a new list gives nobody a new quota");
     assert!(charged(&ring(Some(3), &second)));
-    assert!(ring(None, &second).limiter(*key.id).is_none());
+    assert!(ring(None, &second).limiter(ClientKey::Key(*key.id)).is_none());
 }
 
 #[test]
@@ -152,8 +160,8 @@ fn a_key_may_what_it_says_and_is_told_what_it_lacks() {
     let text = |permission, model| may(permission, model).unwrap_err().message;
     let denial = text(Permission::Infer, Some("weld"));
     assert!(denial.contains("\"press-7\" (1a1a1a1a1a1a1a1a)") && denial.contains("defect*"), "{denial}");
-    assert!(denial.contains("lineside keys create --name \"press-7\" --model \"weld\""), "{denial}");
-    assert!(text(Permission::Unload, Some("defect-v2")).contains("--method models.unload"));
+    assert!(denial.contains("--model of `lineside keys update`"), "{denial}");
+    assert!(text(Permission::Unload, Some("defect-v2")).contains("--method of"));
     assert!(text(Permission::Cluster, None).contains("cluster.members"));
     assert!(text(Permission::Infer, Some(&"x".repeat(10_000))).len() < 1_000);
 }
@@ -202,7 +210,7 @@ fn who_may_change_models_is_a_setting() {
             }
             assert!(reads.iter().all(|read| shared.auth.may(caller, *read, None).is_ok()));
         }
-        let peer = shared.auth.peer(&certificate(Role::Admin), origin().address);
+        let peer = shared.auth.peer(&certificate(Role::Admin), origin().address).unwrap();
         assert_eq!(shared.auth.may(&peer, Permission::Load, None), Ok(()), "over QUIC");
     }
 }

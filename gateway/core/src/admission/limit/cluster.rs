@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use lineside_wire::{NodeId, UsageReport};
 
-use super::{Exchange, Limit, RateLimits, store::Bucket};
+use super::{ClientKey, Exchange, Limit, RateLimits, store::Bucket};
 
 impl RateLimits {
     /// Starts or continues counting usage for the cluster. Call it every
@@ -37,7 +37,12 @@ impl RateLimits {
         self.collect(exchange, now);
         let (limits, keys) = (self.limits.load(), self.keys.load());
         let limiter_of = |limit, bucket| match (limit, bucket) {
-            (Limit::Client, Bucket::Key(id)) => keys.limiter(id).or_else(|| limits.get(limit)),
+            (Limit::Client, Bucket::Key(id)) => {
+                keys.limiter(ClientKey::Key(id)).or_else(|| limits.get(limit))
+            }
+            (Limit::Client, Bucket::Peer(node)) => {
+                keys.limiter(ClientKey::Peer(node)).or_else(|| limits.get(limit))
+            }
             _ => limits.get(limit),
         };
         exchange.receive(peer, report, limiter_of, requested_at, now);
@@ -120,7 +125,7 @@ mod tests {
                 client.charge(ClientKey::Address(u128::MAX), 500).is_ok(),
                 client.charge(ClientKey::Peer(peer), 500).is_ok(),
                 client.charge(ClientKey::Key([3; 8]), 500).is_ok(),
-                keys.limiter(*key().id).unwrap().charge(ClientKey::Key([1; 8]), 500).is_ok(),
+                keys.limiter(ClientKey::Key(*key().id)).unwrap().charge(ClientKey::Key([1; 8]), 500).is_ok(),
                 limits.charge(name, None, None, bytes, |_, _| ClientKey::OtherModels, left).is_ok(),
                 model.charge(ClientKey::Model(shared.limits.names.hash(b"add")), 500).is_ok(),
                 model.charge(ClientKey::OtherModels, 500).is_ok(),

@@ -3,22 +3,36 @@
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use lineside_wire::KeyLimit;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::{Allowances, ClientKey, Cost, Demand, Exchange, Limiter, Limits, NameHasher, RateLimited};
 use crate::{
     admission::{
-        auth::{Caller, KeyRing, Who},
+        auth::{Caller, KeyRing},
         rejections::RejectionCounters,
     },
     config::{GatewayConfig, LiveConfig},
 };
 
+/// A bucket that is full sooner is not worth a write to the disk.
+const SAVED_FROM: Duration = Duration::from_secs(60);
+
+/// The state of a client's own rate limit, as it is kept across a restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedBucket {
+    id: [u8; 8],
+    limit: KeyLimit,
+    /// In seconds since 1970.
+    full_at: u64,
+}
+
 /// Charges callers, and exchanges their usage with other gateways.
 pub struct RateLimits {
     pub(super) config: LiveConfig,
     pub(super) limits: ArcSwap<Limits>,
-    /// The API keys, some of which have their own limiter.
+    /// The clients with a policy, some of which have their own limiter.
     pub(super) keys: Arc<ArcSwap<KeyRing>>,
     /// Set while `cluster_limits` is on. No request takes this lock.
     pub(super) exchange: Mutex<Option<Exchange>>,
@@ -76,14 +90,8 @@ impl RateLimits {
         if caller.charged == ClientKey::Paid {
             return Ok(());
         }
-        let keys;
-        let key_limiter = match &caller.who {
-            Who::Key(key) => {
-                keys = self.keys.load();
-                keys.limiter(*key.id)
-            }
-            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => None,
-        };
+        let keys = caller.account.as_ref().map(|_| self.keys.load());
+        let key_limiter = keys.as_ref().and_then(|keys| keys.limiter(caller.charged));
         let model_key = |name: &str, has_bucket: &dyn Fn(ClientKey) -> bool| {
             let key = ClientKey::Model(self.names.hash(name.as_bytes()));
             if has_bucket(key) || is_known_model(name) { key } else { ClientKey::OtherModels }
@@ -106,18 +114,35 @@ impl RateLimits {
     /// Records the remaining quota of `caller` in `allowances`, without charging it.
     pub fn report(&self, caller: &Caller, allowances: &mut Allowances) {
         let keys = self.keys.load();
-        self.limits.load().report(caller.charged, limiter_of(&keys, caller), allowances);
+        self.limits.load().report(caller.charged, keys.limiter(caller.charged), allowances);
+    }
+
+    /// Returns the buckets of clients with their own limit that take long to fill, for the next start.
+    pub fn slow_buckets(&self, now_ms: u64) -> Vec<SavedBucket> {
+        let keys = self.keys.load();
+        let saved = keys.accounts().filter_map(|(client, account)| {
+            let full_in = Some(keys.limiter(client)?.full_in(client)).filter(|time| *time >= SAVED_FROM)?;
+            let full_at = (now_ms + full_in.as_millis() as u64).div_ceil(1000);
+            Some(SavedBucket { id: account.id, limit: account.terms().policy.limit?, full_at })
+        });
+        saved.collect()
+    }
+
+    /// Empties the buckets as far as they were, unless their limit has changed since.
+    pub fn restore(&self, saved: &[SavedBucket], now_ms: u64) {
+        let keys = self.keys.load();
+        for (client, account) in keys.accounts() {
+            let limit = account.terms().policy.limit;
+            let bucket = saved.iter().find(|bucket| bucket.id == account.id && Some(bucket.limit) == limit);
+            if let Some((bucket, limiter)) = bucket.zip(keys.limiter(client)) {
+                limiter.restore(client, Duration::from_secs(bucket.full_at.saturating_sub(now_ms / 1000)));
+            }
+        }
     }
 
     /// Returns the time after which every limit admits any request of a rejected `caller`.
     pub fn retry_after(&self, caller: &Caller) -> Duration {
         let keys = self.keys.load();
-        self.limits.load().promise(caller.charged, limiter_of(&keys, caller), None, 0, None)
+        self.limits.load().promise(caller.charged, keys.limiter(caller.charged), None, 0, None)
     }
-}
-
-/// Returns the limiter of the caller's API key, if that has its own rate.
-fn limiter_of<'a>(keys: &'a KeyRing, caller: &Caller) -> Option<&'a Limiter> {
-    let Who::Key(key) = &caller.who else { return None };
-    keys.limiter(*key.id)
 }

@@ -99,8 +99,8 @@ impl RateLimited {
         match self.limit {
             Limit::Client => format!(
                 "too many requests from this client: the limit \"{name}\" allows {rate} a second and {burst} at once, \
-                 and counts each text or document; wait, or raise gateway.rate_per_second or the API key's own rate \
-                 (`lineside keys update`)"
+                 and counts each text or document; wait, or raise gateway.rate_per_second or the client's own rate \
+                 (`lineside keys update`, `lineside certs update`)"
             ),
             Limit::ClientBytes => format!(
                 "too many bytes from this client: the limit \"{name}\" allows {rate} bytes a second; wait, send \

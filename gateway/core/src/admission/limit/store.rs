@@ -146,6 +146,18 @@ impl BucketStore {
         });
     }
 
+    /// Returns when the bucket of `client` is full.
+    pub(super) fn full_at(&self, client: ClientKey) -> Duration {
+        self.0.update(client, |state| (state.full_at_with_reports().into(), None))
+    }
+
+    pub(super) fn set_full_at(&self, client: ClientKey, at: Duration) {
+        self.0.update(client, |state| {
+            state.full_at = at.into();
+            ((), Some(0))
+        });
+    }
+
     /// Records that a wait is reported to `client`, which is for one token only if `is_waived`.
     pub(super) fn promise(&self, client: ClientKey, is_waived: bool) {
         self.0.update(client, |state| {

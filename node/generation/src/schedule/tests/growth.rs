@@ -54,8 +54,10 @@ impl Driver {
     /// Submits a request for the whole context, of which the model generates `length` tokens.
     fn submit(&mut self, id: u64, prompt: &[u32], length: usize) {
         let completion_max = self.schedule.limits.cache.context - prompt.len();
-        let request =
-            SlotRequest { priority: (hash(id) % 3) as u8, ..slot_request(id, prompt, completion_max) };
+        let request = SlotRequest {
+            priority: ((hash(id) % 3) as u8).into(),
+            ..slot_request(id, prompt, completion_max)
+        };
         self.schedule.offer(request).unwrap();
         self.sequences.insert(id, Sequence { prompt: prompt.to_vec(), length, ..Sequence::default() });
     }

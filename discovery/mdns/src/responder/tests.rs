@@ -1,7 +1,6 @@
 use std::net::UdpSocket;
 
 use super::*;
-use crate::test_support::{CLUSTER, state_of};
 
 /// A response with the PTR records of 40 instances that do not exist.
 fn invented_instances(packet: u32) -> Vec<u8> {
@@ -32,7 +31,11 @@ async fn flood() -> ! {
 }
 
 fn start() -> Mdns {
-    Mdns::start(MdnsConfig { loopback: true }, CLUSTER, &state_of(71, 1))
+    Mdns::start(
+        MdnsConfig { loopback: true },
+        ClusterId::from_bytes([0xc1; 16]),
+        &lineside_wire::testing::member("press", Vec::new()),
+    )
 }
 
 async fn failure(mdns: &mut Mdns) {

@@ -6,13 +6,14 @@
 use std::{net::SocketAddr, time::Duration};
 
 use lineside_wire::{ClusterId, MemberState, NodeId};
-use mdns_sd::{
-    DaemonEvent, Error, IfKind, IfPredicate, Receiver, ResolvedService, ScopedIp, ServiceDaemon,
-    ServiceEvent, ServiceInfo,
-};
+use mdns_sd::{DaemonEvent, Error, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::hint::{self, HintKind, Network, SERVICE, ServiceRecord};
+use crate::{
+    MdnsConfig,
+    browser::{self, Networks},
+    hint::{self, HintKind, SERVICE},
+};
 
 /// Delay before restarting a failed daemon.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
@@ -23,24 +24,16 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for withdrawing our record and stopping the daemon.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the list of local subnets is cached.
-const NETWORKS_TTL: Duration = Duration::from_secs(5);
-
-/// The mDNS options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MdnsConfig {
-    /// Restricts mDNS to the loopback interface and its addresses, for several members on one machine.
-    pub loopback: bool,
-}
-
 /// A received record, or a change in the daemon's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MdnsEvent {
+pub enum MdnsEvent {
     /// A member of our cluster may be at these addresses.
+    #[expect(missing_docs, reason = "the variant's text names them")]
     Hint { node: NodeId, addresses: Vec<SocketAddr> },
     /// A member's record expired or was withdrawn.
     HintRemoved(NodeId),
     /// A record with our node id. `addresses` holds those that are not ours, which may belong to a duplicate.
+    #[expect(missing_docs, reason = "the variant's text names them")]
     OwnRecord { addresses: Vec<SocketAddr> },
     /// A record of another cluster or version, with its member and that member's address if they are valid.
     Foreign(Option<(NodeId, SocketAddr)>),
@@ -75,40 +68,47 @@ enum State {
 }
 
 /// The mDNS responder and browser.
-pub(crate) struct Mdns {
+pub struct Mdns {
     config: MdnsConfig,
     cluster: ClusterId,
     own: NodeId,
     /// The advertised addresses. Never empty, and all have the same port.
     addresses: Vec<SocketAddr>,
+    name: String,
+    /// The address of this member's gateway.
+    http: Option<SocketAddr>,
     state: State,
     warned: bool,
-    networks: Vec<Network>,
-    networks_read: Option<Instant>,
+    networks: Networks,
 }
 
 impl Mdns {
-    pub(crate) fn start(config: MdnsConfig, cluster: ClusterId, own: &MemberState) -> Self {
+    /// Announces this member, and begins to browse.
+    #[must_use]
+    pub fn start(config: MdnsConfig, cluster: ClusterId, own: &MemberState) -> Self {
         let mut mdns = Self {
             config,
             cluster,
             own: own.node,
             addresses: own.all_addresses().collect(),
+            name: own.name.clone(),
+            http: own.http,
             state: State::Stopped,
             warned: false,
-            networks: Vec::new(),
-            networks_read: None,
+            networks: Networks::new(config),
         };
         mdns.start_daemon();
         mdns
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    /// Whether the daemon works.
+    #[must_use]
+    pub const fn is_running(&self) -> bool {
         matches!(self.state, State::Running(_))
     }
 
     /// Waits for the next event. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> MdnsEvent {
+    pub async fn next(&mut self) -> MdnsEvent {
         loop {
             match &mut self.state {
                 State::Running(running) => match running.next().await {
@@ -140,16 +140,16 @@ impl Mdns {
     }
 
     /// Updates the advertised addresses.
-    pub(crate) fn announce(&mut self, own: &MemberState) {
-        if own.all_addresses().ne(self.addresses.iter().copied()) {
-            self.addresses = own.all_addresses().collect();
+    pub fn announce(&mut self, own: &MemberState) {
+        if own.all_addresses().ne(self.addresses.iter().copied()) || own.http != self.http {
+            (self.addresses, self.http) = (own.all_addresses().collect(), own.http);
             self.register();
         }
     }
 
     fn register(&mut self) {
         let announced = match &self.state {
-            State::Running(running) => self.service().and_then(|service| running.daemon.register(service)),
+            State::Running(running) => self.register_at(&running.daemon),
             State::Failed(_) | State::Backoff { .. } | State::Stopped => Ok(()),
         };
         if let Err(error) = announced {
@@ -159,7 +159,7 @@ impl Mdns {
 
     /// Reconfirms a departed member's record. A killed member sends no goodbye, so its record would stay cached for two
     /// minutes.
-    pub(crate) fn verify(&self, node: NodeId) {
+    pub fn verify(&self, node: NodeId) {
         if let State::Running(running) = &self.state
             && let Err(error) = running.daemon.verify(hint::fullname(node), VERIFY_TIMEOUT)
         {
@@ -168,11 +168,15 @@ impl Mdns {
     }
 
     /// Withdraws our record and stops the daemon.
-    pub(crate) async fn leave(&mut self) {
+    pub async fn leave(&mut self) {
         let State::Running(running) = std::mem::replace(&mut self.state, State::Stopped) else { return };
         let goodbye = async {
-            if let Ok(done) = running.daemon.unregister(&hint::fullname(self.own)) {
-                let _ = done.recv_async().await;
+            let http =
+                self.http_service().and_then(Result::ok).map(|service| service.get_fullname().to_owned());
+            for name in http.into_iter().chain([hint::fullname(self.own)]) {
+                if let Ok(done) = running.daemon.unregister(&name) {
+                    let _ = done.recv_async().await;
+                }
             }
             if let Ok(done) = running.daemon.shutdown() {
                 let _ = done.recv_async().await;
@@ -191,16 +195,26 @@ impl Mdns {
     }
 
     fn try_start_daemon(&self) -> Result<Daemon, Error> {
-        let daemon = ServiceDaemon::new()?;
-        let loopback = self.config.loopback;
-        let unusable = IfPredicate::new(move |interface| {
-            !hint::is_usable(&interface.name, interface.is_loopback(), loopback)
-        });
-        daemon.disable_interface(IfKind::Predicate(unusable))?;
+        let daemon = browser::daemon(self.config)?;
         let monitor = daemon.monitor()?;
-        daemon.register(self.service()?)?;
+        self.register_at(&daemon)?;
         let events = daemon.browse(SERVICE)?;
         Ok(Daemon { daemon, events, monitor: Some(monitor) })
+    }
+
+    fn register_at(&self, daemon: &ServiceDaemon) -> Result<(), Error> {
+        daemon.register(self.service()?)?;
+        self.http_service().transpose()?.map_or(Ok(()), |service| daemon.register(service))
+    }
+
+    /// Builds the record by which standard browsers list a gateway, unless only this machine can call it.
+    fn http_service(&self) -> Option<Result<ServiceInfo, Error>> {
+        let http = self.http.filter(|http| http.ip().is_loopback() == self.config.loopback)?;
+        let (name, host) =
+            (hint::http_instance(&self.name, self.own), format!("lineside-{}.local.", self.own.short()));
+        let properties =
+            [("path", "/".to_owned()), ("product", "lineside".to_owned()), ("c", self.cluster.short())];
+        Some(ServiceInfo::new(hint::HTTP_SERVICE, &name, &host, http.ip(), http.port(), &properties[..]))
     }
 
     /// Builds our service record. On each interface, the daemon announces only the addresses of that network.
@@ -237,51 +251,23 @@ impl Mdns {
     }
 
     fn on_resolved(&mut self, service: &ResolvedService) -> MdnsEvent {
-        let record = ServiceRecord {
-            fullname: &service.fullname,
-            txtvers: service.get_property_val_str("txtvers"),
-            cluster: service.get_property_val_str("c"),
-            node: service.get_property_val_str("n"),
-            protocol: service.get_property_val_str("v"),
-        };
+        let record = browser::record_of(service);
         match hint::classify(&record, self.cluster, self.own) {
             HintKind::Foreign => {
                 let is_other = record.cluster.is_some_and(|cluster| cluster != self.cluster.short());
                 let node = hint::parse_node(record.fullname).filter(|_| is_other);
-                MdnsEvent::Foreign(node.zip(self.addresses_of(service).first().copied()))
+                MdnsEvent::Foreign(node.zip(self.networks.addresses_of(service).first().copied()))
             }
             HintKind::Invalid => MdnsEvent::Invalid,
             HintKind::Own => {
-                let mut addresses = self.addresses_of(service);
+                let mut addresses = self.networks.addresses_of(service);
                 addresses.retain(|address| !self.addresses.contains(address));
                 MdnsEvent::OwnRecord { addresses }
             }
             HintKind::Member(node) => {
-                let addresses = self.addresses_of(service);
+                let addresses = self.networks.addresses_of(service);
                 if addresses.is_empty() { MdnsEvent::Invalid } else { MdnsEvent::Hint { node, addresses } }
             }
-        }
-    }
-
-    fn addresses_of(&mut self, service: &ResolvedService) -> Vec<SocketAddr> {
-        self.refresh_networks(Instant::now());
-        let advertised = service.addresses.iter().map(|ip| (ip.to_ip_addr(), interface_of(ip)));
-        hint::on_link_addresses(advertised, service.port, self.config.loopback, &self.networks)
-    }
-
-    /// Rereads the local subnets if the cached list has expired.
-    fn refresh_networks(&mut self, now: Instant) {
-        if self.config.loopback || self.networks_read.is_some_and(|read| now < read + NETWORKS_TTL) {
-            return;
-        }
-        self.networks_read = Some(now);
-        match if_addrs::get_if_addrs() {
-            Ok(interfaces) => {
-                let usable =
-                    interfaces.into_iter().filter(|i| hint::is_usable(&i.name, i.is_loopback(), false));
-                self.networks = usable.map(|i| network_of(&i.addr)).collect();
-            }
-            Err(error) => tracing::debug!(%error, "failed to list network interfaces"),
         }
     }
 }
@@ -328,20 +314,6 @@ fn log_daemon_event(event: &DaemonEvent) {
             "another host announces this member's name by mDNS: two machines may have one node id"
         ),
         _ => {}
-    }
-}
-
-fn interface_of(ip: &ScopedIp) -> u32 {
-    match ip {
-        ScopedIp::V6(ip) => ip.scope_id().index,
-        _ => 0,
-    }
-}
-
-fn network_of(address: &if_addrs::IfAddr) -> Network {
-    match address {
-        if_addrs::IfAddr::V4(v4) => Network { ip: v4.ip.into(), prefix: v4.prefixlen },
-        if_addrs::IfAddr::V6(v6) => Network { ip: v6.ip.into(), prefix: v6.prefixlen },
     }
 }
 

@@ -11,10 +11,14 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
 use lineside_wire::{ClusterId, NodeId, PROTOCOL_VERSION};
 
-use crate::dial_schedule::HINT_ADDRESSES_MAX;
+/// The most addresses of one hint.
+pub const HINT_ADDRESSES_MAX: usize = lineside_wire::MEMBER_ADDRESSES_MAX;
 
 /// The DNS-SD service type.
 pub(crate) const SERVICE: &str = "_lineside._udp.local.";
+
+/// The service type of a gateway's HTTP port.
+pub(crate) const HTTP_SERVICE: &str = "_http._tcp.local.";
 
 /// Version of the TXT record's layout.
 const TXT_VERSION: &str = "1";
@@ -56,6 +60,12 @@ pub(crate) fn properties(cluster: ClusterId, node: NodeId) -> [(&'static str, St
 /// Returns a member's service instance name.
 pub(crate) fn fullname(node: NodeId) -> String {
     format!("{node}.{SERVICE}")
+}
+
+/// Returns the name under which browsers list a gateway. The id keeps two gateways of one name apart.
+pub(crate) fn http_instance(name: &str, node: NodeId) -> String {
+    // A label has 63 bytes, and a dot would end it.
+    format!("Lineside {} ({})", name[..name.floor_char_boundary(43)].replace(['.', '\\'], "-"), node.short())
 }
 
 /// Parses the node id at the start of an instance name. Conflict resolution may have appended a suffix.

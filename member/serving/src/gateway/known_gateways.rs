@@ -1,0 +1,71 @@
+//! The gateways of the cluster, also those that are away.
+//!
+//! The member list forgets them, but each holds a share of the quotas and a part of the usage. So the gateways keep this
+//! list on disk and merge each other's, which makes it the same everywhere.
+
+use std::collections::BTreeMap;
+
+use lineside_member_control::cluster::fan_out;
+use lineside_wire::{MemberRow, MemberState, NodeId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// Days after which a gateway that is away no longer holds shares, since nobody can use those meanwhile.
+const HOLDER_DAYS: u64 = 7;
+
+/// Four times the members of a cluster. Beyond it, those that have been away longest are forgotten.
+const ENTRIES_MAX: usize = 1024;
+
+pub(crate) type Sightings = BTreeMap<NodeId, Sighting>;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    /// When the gateway last ran, in days since 1970.
+    pub(crate) day: u64,
+    pub(crate) name: String,
+}
+
+/// The gateways that one gateway knows of.
+#[derive(Default)]
+pub(crate) struct KnownGateways(Mutex<Sightings>);
+
+impl KnownGateways {
+    pub(crate) fn all(&self) -> Sightings {
+        self.0.lock().clone()
+    }
+
+    /// Enters the gateways that run `today`, and forgets those that are revoked.
+    pub(crate) fn observe(
+        &self,
+        own: &MemberState,
+        rows: &[MemberRow],
+        is_revoked: impl Fn(NodeId) -> bool,
+        today: u64,
+    ) {
+        let others =
+            fan_out::other_gateways(rows, own.node).into_iter().map(|other| (other.to.node, other.name));
+        let running = others.chain([(own.node, own.name.clone())]);
+        self.merge(running.map(|(node, name)| (node, Sighting { day: today, name })).collect());
+        self.0.lock().retain(|node, _| !is_revoked(*node));
+    }
+
+    pub(crate) fn merge(&self, other: Sightings) {
+        let mut own = self.0.lock();
+        for (node, sighting) in other {
+            if own.get(&node) < Some(&sighting) {
+                own.insert(node, sighting);
+            }
+        }
+        while own.len() > ENTRIES_MAX {
+            let oldest = own.iter().min_by_key(|(_, sighting)| sighting.day).map(|(node, _)| *node);
+            oldest.and_then(|node| own.remove(&node));
+        }
+    }
+
+    /// Returns the gateways that hold a share of the quotas `today`.
+    pub(crate) fn holders(&self, today: u64) -> Sightings {
+        let mut all = self.all();
+        all.retain(|_, sighting| today <= sighting.day.saturating_add(HOLDER_DAYS));
+        all
+    }
+}
