@@ -89,8 +89,8 @@
 //!
 //! # Files
 //!
-//! - An API key's own limit: its format, its revisions, its limiter: `common/wire/src/key_limit.rs`,
-//!   `trust/key_limits.rs`, `gateway/core/src/admission/auth/ring.rs`.
+//! - A client's policy: its format, its revisions, its enforcement: `common/wire/src/policy.rs`,
+//!   `trust/revisions.rs`, `gateway/core/src/admission/auth/account.rs`.
 //! - A method between members: `common/wire/src/calls.rs`, `roles.rs`, `member/serving/src/rpc/service.rs`.
 //! - Joining, renewal, revocation: `authority/`, `mesh/trust/src/`.
 

@@ -30,7 +30,7 @@ const MODULES: &str = "<!-- modules -->";
 const TRANSLATIONS: [&str; 2] = ["de.js", "zh.js"];
 
 /// The name prefixes of the modules that are fetched only when their view is opened.
-const ON_DEMAND: [&str; 3] = ["setup", "keys", "usage"];
+const ON_DEMAND: [&str; 4] = ["setup", "keys", "requests", "usage"];
 
 /// Makes the UI warn that its timings come from an unoptimised binary.
 const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
@@ -266,7 +266,7 @@ mod tests {
             })
             .collect();
         let first = imported_by("main.js");
-        let on_demand = ["setup.js", "keys.js"].map(imported_by).concat();
+        let on_demand = ["setup.js", "keys.js", "requests.js", "usage.js"].map(imported_by).concat();
         let (translations, mut common): (Vec<_>, Vec<_>) =
             FILES.iter().zip(sizes).partition(|((name, ..), _)| TRANSLATIONS.contains(name));
         common.retain(|((name, media, _), _)| *media != SCRIPT || first.contains(name));

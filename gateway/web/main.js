@@ -12,7 +12,6 @@ import * as machines from "./machines.js";
 import * as models from "./models.js";
 import * as overview from "./overview.js";
 import * as parts from "./parts.js";
-import * as requests from "./requests.js";
 import { sweep } from "./resource.js";
 import * as stations from "./stations.js";
 import { shareLogin } from "./tabs.js";
@@ -29,7 +28,7 @@ const VIEWS = {
   setup: { title: t.stations, view: onDemand(t.stations, () => import("./setup.js")), isListed: () => false },
   parts: { title: t.parts, view: parts.view, isListed: parts.exist },
   models: { title: t.models, view: models.view },
-  requests: { title: t.requests, view: requests.view },
+  requests: { title: t.requests, view: onDemand(t.requests, () => import("./requests.js")) },
   usage: { title: t.usage, view: onDemand(t.usage, () => import("./usage.js")), isListed: () => may("requests.get") || may("infer") },
   jobs: { title: t.jobs, view: jobs.view, isListed: jobs.exist },
   machines: { title: t.machines, view: machines.view },

@@ -13,7 +13,7 @@ import { HOUR, clock, duration, number, share, t, time, until, utcDate, whole } 
 const EVERY = 10_000;
 
 /** The share of a quota from which `status` warns too. */
-const WARN_FROM = 0.8;
+const WARN_FROM = 0.9;
 
 /** The bars of each period, and how many of them have one label. @type {Record<string, {step: string, length: number, count: number, tick: number}>} */
 const PERIODS = {

@@ -48,10 +48,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{
-    config::{Config, Settings},
-    lifecycle::bootstrap::unused_data_dir_flag,
-};
+use crate::config::{Config, Settings};
 use links::SlowLinks;
 use network::{Indirect, Unreachable};
 use rejections::Rejections;
@@ -312,7 +309,7 @@ impl HealthMonitor {
             let other = self.discovery.foreign_members().into_iter().min().filter(|_| is_alone);
             if std::mem::replace(&mut reported, other) != other {
                 let advice = other.map(|address| {
-                    other_cluster::advice(&own, address, &unused_data_dir_flag(&self.settings.borrow()))
+                    other_cluster::advice(&own, address, &self.settings.borrow().unused_data_dir_flag())
                 });
                 self.warn(
                     subject::OTHER_CLUSTER,

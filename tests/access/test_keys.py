@@ -50,6 +50,7 @@ def narrow(with_key):
         ({"models": ["*"]}, "may not use"),
         ({"models": ["weld-1", "weld*"]}, "may not use"),
         ({"local_only": False}, "local-only"),
+        ({"priority": "high"}, "priority"),
         ({"rate": 501}, "rate of 500"),
         ({"burst": 501}, "burst of 500"),
         ({"expires_in_s": 3601}, "must expire"),
@@ -72,12 +73,17 @@ def test_a_new_key_inherits_the_bounds_and_stronger_keys_are_safe(press, narrow,
     row = next(key for key in press.command("keys", "list") if key["id"] == made["id"])
     ends = narrow.call("auth.whoami")["expires"]
     assert (row["models"], row["rate"], row["local_only"], row["expires"]) == (["weld-*"], 500, True, ends)
-    like_it = ["keys", "create", "--name", "weld", "--model", "weld-1"]
-    for flags in (["--rate=1", "--expires=1m"], ["--local-only", "--expires=1m"], ["--local-only", "--rate=1"]):
-        narrow.error("keys.revoke", id=press.command(*like_it, *flags)["id"])
+    stronger = {
+        "remote": ["--rate=1", "--expires=1m"],
+        "fast": ["--local-only", "--expires=1m"],
+        "lasting": ["--local-only", "--rate=1"],
+        "urgent": ["--local-only", "--rate=1", "--expires=1m", "--priority=high"],
+    }
+    for name, flags in stronger.items():
+        narrow.error("keys.revoke", id=press.command("keys", "create", "--name", name, "--model", "weld-1", *flags)["id"])
     narrow.error("keys.revoke", "INVALID_PARAMS", id=operator.call("auth.whoami")["id"])
     keys = narrow.call("keys.list")["keys"]
-    assert {key["name"]: key["revocable"] for key in keys} == {"ben": True, "deputy": True, "weld": False}
+    assert {key["name"]: key["revocable"] for key in keys} == {"ben": True, "deputy": True} | dict.fromkeys(stronger, False)
 
 
 def test_an_operator_sees_all_jobs_at_every_gateway(press, gate, operator, with_key, samples):

@@ -61,7 +61,7 @@ def test_only_a_client_s_key_outlives_the_session_that_creates_it(press):
     session = log_in(press)
     ends = session.call("auth.whoami")["expires"]
     assert session.call("keys.create", name="camera")["expires"] > ends + 300 * 24 * HOUR
-    assert session.call("keys.create", name="deputy", role="operator")["expires"] == ends
+    assert session.call("keys.create", name="second", role="operator")["expires"] == ends
     assert "must expire" in session.error("keys.create", name="deputy", methods=["records"], expires_in_s=13 * HOUR)
     offered = session.call("keys.list")["default_expires"]
     assert offered == {"client": pytest.approx(time.time() + 365 * 24 * HOUR, abs=60), "viewer": ends, "operator": ends}

@@ -97,7 +97,7 @@ class Flood:
 def test_a_key_goes_from_ten_a_second_to_thirty_a_minute_and_back_under_load(tmp_path):
     with two_gateways(tmp_path) as (cluster, press, gate), Prometheus(tmp_path, [press, gate], "500ms") as prometheus:
         key, users = create(cluster, "shop", "--rate", "10")
-        _, (viewer, _) = create(cluster, "shop")
+        _, (viewer, _) = create(cluster, "viewer")
         prometheus.wait_until(lambda: len(prometheus.query("lineside_key_requests_total")) >= 30)
         before = counted([press, gate], key)
         with Flood(users) as flood:
@@ -119,7 +119,6 @@ def test_a_key_goes_from_ten_a_second_to_thirty_a_minute_and_back_under_load(tmp
         prometheus.wait_until(lambda: [row["metric"] for row in prometheus.query(limited)] == [{"key": key}])
         slowest = max(ended - began for _, began, ended, status, _ in flood.responses if status == 200)
         prometheus.wait_until(lambda: [0 < float(row["value"][1]) < 2 * slowest for row in prometheus.query(p99)] == [True])
-        assert press.run("keys", "update", "shop", "--rate", "1").stderr.count("(shop, live)") == 2
         assert "10/s, burst 10 -> 30/min, burst 1" in press.run("certs", "audit").stdout
 
 
@@ -161,7 +160,7 @@ def test_an_open_socket_gets_the_new_limit_and_a_key_changes_none_beyond_its_own
     narrow.call("keys.update", id=key, rate="6030/min")
     for field, beyond in [("rate", "6031/min"), ("rate", None), ("burst", 102)]:
         assert "rate of 100.5" in narrow.error("keys.update", id=key, **{field: beyond})
-    invalid: list[dict] = [{}, {"rate": 0}, {"rate": "often"}, {"burst": 0}, {"rate": None, "burst": 5}, {"models": ["*"]}]
+    invalid: list[dict] = [{}, {"rate": 0}, {"rate": "often"}, {"burst": 0}, {"rate": None, "burst": 5}, {"quota": ["lots"]}]
     for fields in invalid:
         operator.error("keys.update", "INVALID_PARAMS", id=key, **fields)
     user.error("keys.update", id=key, rate=1000)

@@ -25,9 +25,9 @@ async function send(model, headers = {}, body = '{"a": [1], "b": [2]}', route = 
 }
 
 /** Creates a key in the form. */
-async function create(rate, burst) {
+async function create(name, rate, burst) {
   await button("New key").click();
-  for (const [label, text] of [["Name", "camera"], ["Rate", rate], ["Burst", burst]]) await page.getByLabel(label, { exact: true }).fill(text);
+  for (const [label, text] of [["Name", name], ["Rate", rate], ["Burst", burst]]) await page.getByLabel(label, { exact: true }).fill(text);
   await button("Create key").click();
   return { id: await page.locator(".secret [role=status] small").innerText(), headers: { "X-Api-Key": await page.locator(".secret pre").innerText() } };
 }
@@ -42,9 +42,9 @@ async function openEdited(view, reviver) {
 
 let limited, other;
 
-test("keys of one name show their ids and limits, and a limit can be changed", async () => {
+test("keys show their ids and limits, and a limit can be changed", async () => {
   await go(page, "keys");
-  [limited, other] = [await create("1/h", "2"), await create("", "")];
+  [limited, other] = [await create("scanner", "1/h", "2"), await create("camera", "", "")];
   await rowOf(limited.id).getByText("1/h, burst 2").waitFor();
   await rowOf(other.id).getByText("Gateway's default").waitFor();
 
@@ -107,6 +107,20 @@ test("a request is found by each of its ids and by its key's, and its code stays
     assert.ok(await code.evaluate((it) => it.getBoundingClientRect().height < 30 && it.getBoundingClientRect().right <= it.closest("td").getBoundingClientRect().right), `at ${width}`);
   }
   await lookAt(page, "rejections-requests");
+});
+
+test("the usage has each client's counts, a chart and the quotas", async () => {
+  const { key } = JSON.parse(cluster.run("keys", "create", "--name", "<b>lab</b>", "--quota", "requests=3/month", "--json"));
+  await cluster.accepts("press", key);
+  for (const status of [200, 200, 200, 429]) assert.equal(await send("add", { "X-Api-Key": key }), status);
+  await go(page, "usage");
+  const row = page.getByRole("table", { name: "Usage" }).getByRole("row").filter({ hasText: "<b>lab</b>" });
+  await row.waitFor();
+  assert.deepEqual((await row.getByRole("cell").allInnerTexts()).slice(-7, -1), ["add", "3", "1", "0", "3", "0"]);
+  await page.getByRole("table", { name: "Quotas" }).getByText(/^3 \(100\s?%\)$/).waitFor();
+  await lookAt(page, "usage");
+  await row.getByRole("link").click();
+  for (const text of ["Requests 3", "Rejected 1"]) await page.locator(".chart .legend").getByText(text, { exact: true }).waitFor();
 });
 
 testOutsidePlant("an error that was retried is in both lists", async () => {

@@ -186,7 +186,7 @@ def test_an_undone_change_stays_undone_after_a_takeover_with_required_keys_and_r
     press, weld, numbers, burst = pair.press, pair.weld, itertools.count(), 20
     line, stranger = {"X-Api-Key": press.command("keys", "create", "--name", "line")["key"]}, {"X-Api-Key": "none"}
     # The probes have a rate of their own.
-    operator = press.command("keys", "create", "--name", "anna", "--role", "operator", "--rate", "1000")
+    operator = press.command("keys", "create", "--name", "bert", "--role", "operator", "--rate", "1000")
     press.api_key = weld.api_key = operator["key"]
     # No quota refills during the test. The model's would allow one part, if it applied to a station.
     pair.push("press", f'[gateway]\nkeys = "required"\nburst = {burst}\nrate_per_second = 0.001\nmodel_rate_per_second = 0.001')

@@ -1,6 +1,7 @@
 """Reads a gateway's inspection records, as a program with an API key does."""
 
 import io
+import uuid
 from urllib.parse import urlencode
 
 from harness import request
@@ -14,7 +15,7 @@ class Records:
     @classmethod
     def with_new_key(cls, member, methods=("records", "records.correct"), models=()):
         flags = [word for flag, values in [("--method", methods), ("--model", models)] for one in values for word in (flag, one)]
-        records = cls(member, member.command("keys", "create", "--name", "anna", *flags)["key"])
+        records = cls(member, member.command("keys", "create", "--name", f"reader-{uuid.uuid4().hex[:8]}", *flags)["key"])
         return records.at(member)
 
     def at(self, member):

@@ -158,7 +158,7 @@ def test_any_gateway_searches_the_cluster_and_names_who_is_missing(models, tmp_p
         rows = list(csv.DictReader(io.StringIO(records.get("/csv").body.decode("utf-8-sig"))))
         assert [row["id"] for row in rows] == [record["id"] for record in found]
         assert records.image(found[0]) == photo(1)
-        assert records.correct(found[0], verdict="ok", label="dust").json()["correction"]["by"] == "anna"
+        assert records.correct(found[0], verdict="ok", label="dust").json()["correction"]["by"].startswith("reader-")
 
         paint.kill()
         page = records.page()

@@ -120,7 +120,6 @@ fn a_key_of_an_encrypted_authority_needs_its_passphrase() {
 fn a_copy_that_made_changes_alone_does_not_bring_a_key_back_once_it_hears_of_it() {
     let ca = TestCa::new();
     let gone = order("gone");
-    let kept = order("kept");
     let gone = ca.authority.create_key("anna", &gone, ca.now).unwrap();
     let elsewhere = ca.copy();
     let member = Trust::own(&ca.authority.trust().unwrap()).unwrap();
@@ -128,17 +127,17 @@ fn a_copy_that_made_changes_alone_does_not_bring_a_key_back_once_it_hears_of_it(
     let member = member.succeed(&ca.authority.trust().unwrap()).unwrap();
     assert!(member.keys().is_empty());
     // The stale copy publishes until its list has the higher number.
-    for _ in 0..3 {
-        elsewhere.authority.create_key("anna", &kept, ca.now).unwrap();
+    for name in ["kept-1", "kept-2", "kept-3"] {
+        elsewhere.authority.create_key("anna", &order(name), ca.now).unwrap();
     }
     let stale = member.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
-    assert!(stale.keys().iter().all(|key| key.name == "kept") && stale.lacks_revocations());
+    assert!(stale.keys().iter().all(|key| key.name.starts_with("kept")) && stale.lacks_revocations());
     // A member that starts with that list accepts the revoked key, until the copy merges the earlier list.
     assert!(published_trust(&elsewhere).keys().iter().any(|key| key.name == "gone"));
     elsewhere.authority.merge(member.signed().unwrap(), ca.now).unwrap();
     let repaired = stale.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
     assert!(!repaired.lacks_revocations() && repaired.keys().len() == 3);
-    assert!(published_trust(&elsewhere).keys().iter().all(|key| key.name == "kept"));
+    assert!(published_trust(&elsewhere).keys().iter().all(|key| key.name.starts_with("kept")));
 }
 
 #[test]

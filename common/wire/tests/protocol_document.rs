@@ -131,7 +131,8 @@ fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
         !ROLES.contains("(method::ENROL_")
             && DOCUMENT.contains("`enrol.join` and `enrol.renew` are in no row")
     );
-    // The only gateway method that is also served over QUIC.
+    // Gateway methods that are also served over QUIC.
+    constants.insert("gateway_method::USAGE_QUERY", lineside_wire::gateway_method::USAGE_QUERY);
     constants.insert("gateway_method::REQUESTS_LIST", lineside_wire::gateway_method::REQUESTS_LIST);
     constants.insert("timing::MODELS_PROBE", lineside_wire::timing::MODELS_PROBE);
     constants.insert("timing::GATEWAY_PREDICTIONS", lineside_wire::timing::GATEWAY_PREDICTIONS);

@@ -53,6 +53,7 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("stations.trigger", json!({"station": "press", "part": 7})),
         ("stations.switch", json!({"station": "press", "to": "weld"})),
         ("requests.list", json!({})),
+        ("usage.query", json!({"step": "hour"})),
         ("requests.get", json!({"id": PICTURE})),
         ("member.cordon", json!({"node": PRESS})),
         ("member.undrain", json!({"node": PRESS})),

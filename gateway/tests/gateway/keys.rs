@@ -87,7 +87,7 @@ async fn a_key_opens_the_gateway_to_what_it_says_and_nothing_else() {
     }
     let load = "/v2/repository/models/echo/load";
     let rejected = caller.post_with(load, &[("X-Api-Key", &key)], "{}").await.error(403);
-    assert!(rejected.contains("--method models.load"), "{rejected}");
+    assert!(rejected.contains("--method of `lineside keys update`"), "{rejected}");
     // A key with the permission reaches the cluster.
     let allowed = caller.post_with(load, &[("X-Api-Key", &loader)], "{}").await;
     assert!(![401, 403].contains(&allowed.status), "{}", allowed.text());

@@ -312,6 +312,14 @@ impl Config {
         self.member.data_dir.clone().unwrap_or_else(usual_data_dir)
     }
 
+    /// Returns ` --data-dir DIR` for a directory beside the member's that does not exist yet.
+    pub fn unused_data_dir_flag(&self) -> String {
+        let (own, mut beside) = (self.data_dir(), self.clone());
+        beside.member.data_dir =
+            (2..100).map(|number| own.with_added_extension(number.to_string())).find(|other| !other.exists());
+        beside.data_dir_flag()
+    }
+
     /// Returns the `--data-dir` flag to append to a suggested command, or an empty string for the default directory.
     pub fn data_dir_flag(&self) -> String {
         let directory = self.data_dir();

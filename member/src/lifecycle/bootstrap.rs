@@ -153,7 +153,7 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
             format!("{} is the CA of a cluster that was created on this machine", authority.display()),
             format!(
                 "run the same command with an empty directory:{}; the token was not used",
-                unused_data_dir_flag(config)
+                config.unused_data_dir_flag()
             ),
         ));
     }
@@ -220,18 +220,9 @@ fn check_same_cluster(config: &Config, identity: &Identity, token: &Token) -> Re
             "omit --join to stay a member of {}, or run the same command with an empty directory:{}; an \
              identity is never replaced, and the token was not used",
             cluster.short(),
-            unused_data_dir_flag(config)
+            config.unused_data_dir_flag()
         ),
     ))
-}
-
-/// Returns ` --data-dir DIR` for a directory beside the member's that does not exist yet.
-pub(crate) fn unused_data_dir_flag(config: &Config) -> String {
-    let own = config.data_dir();
-    let mut beside = config.clone();
-    beside.member.data_dir =
-        (2..100).map(|number| own.with_added_extension(number.to_string())).find(|other| !other.exists());
-    beside.data_dir_flag()
 }
 
 fn check_role(config: &Config, roles: Roles, identity: &Identity) -> Result<(), MemberError> {

@@ -215,11 +215,12 @@ fn the_highest_priority_leads_and_lower_ones_fill_its_run() {
 }
 
 #[test]
-fn without_levels_all_are_equal_and_without_a_default_the_lowest_is_it() {
+fn without_levels_a_request_can_only_yield_and_without_a_default_the_lowest_is_it() {
     let mut fixture = Fixture::with_max_size(1);
-    fixture.push(request("a").priority(9));
-    fixture.push(request("b").priority(1));
-    assert_eq!((fixture.run(), fixture.run()), ("a".into(), "b".into()));
+    for (name, priority) in [("low", 9), ("a", 0), ("b", 1)] {
+        fixture.push(request(name).priority(priority));
+    }
+    assert_eq!((fixture.run(), fixture.run(), fixture.run()), ("a".into(), "b".into(), "low".into()));
     let mut fixture = Fixture::with(BatchRules { levels: 2, ..BatchRules::default() });
     fixture.push_all("none");
     fixture.push(request("second").priority(2));

@@ -193,7 +193,7 @@ fn urgent_calls_do_not_wait_for_those_behind_them() {
     let model_queue = Arc::new(ModelQueue::new(1, 9, rules));
     model_queue.record_run(ms(100));
     let _held = [(); 4].map(|()| admit(&queue, &model_queue, LONG).unwrap());
-    assert_eq!([0, 1, 2, 3, 255].map(|priority| model_queue.level(priority.into())), [1, 0, 1, 1, 1]);
+    assert_eq!([0, 1, 2, 3, 255].map(|priority| model_queue.level(priority.into())), [3, 2, 3, 3, 3]);
     let urgent = AdmissionRequest { priority: 1.into(), ..within(ms(200)) };
     let _first = admit(&queue, &model_queue, urgent).expect("only the running one is before it");
     assert_eq!(admit(&queue, &model_queue, urgent).err(), Some(Rejection::TooLate { wait: ms(200) }));

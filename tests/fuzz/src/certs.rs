@@ -33,11 +33,14 @@ pub(crate) const POINT: [u8; 65] = [
     0xb2, 0x0c, 0x2d, 0x7e, 0x9f, 0x51, 0x77, 0xa3, 0xc2, 0x94, 0xd4, 0x46, 0x22, 0x99,
 ];
 
-/// A line that somebody pasted: a join token, or the rate of an API key.
+/// A line that somebody pasted: a join token, or a client's rate or quota.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     if let Ok(rate) = text.parse::<lineside_wire::Rate>() {
         assert_eq!(rate.to_string().parse(), Ok(rate), "a rate is printed as it is read");
+    }
+    if let Ok(quota) = text.parse::<lineside_wire::Quota>() {
+        assert_eq!(quota.to_string().parse(), Ok(quota), "a quota is printed as it is read");
     }
     match text.parse::<Token>() {
         Ok(token) => {

@@ -1,5 +1,6 @@
 """Calls a gateway with an engineer's key."""
 
+import itertools
 from typing import Any
 
 from .member import Member
@@ -7,11 +8,14 @@ from .network import Response, request
 
 Settings = dict[str, Any]
 
+# Two valid keys cannot have one name.
+NUMBERS = itertools.count(1)
+
 
 class Engineer:
     def __init__(self, member: Member, key: str | None = None) -> None:
         self.member = member
-        self.key: str = key or member.command("keys", "create", "--name", "anna", "--role", "engineer")["key"]
+        self.key: str = key or member.command("keys", "create", "--name", f"anna-{next(NUMBERS)}", "--role", "engineer")["key"]
         member.wait_until(lambda: "result" in self.rpc("teaching.get", station="any"))
 
     def send(self, method: str, path: str, body: Any = None) -> Response:

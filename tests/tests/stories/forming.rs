@@ -1,7 +1,12 @@
 //! How members find each other, and what they remember.
 
-use lineside_tests::{Plan, TestCluster, eventually};
+use std::net::SocketAddr;
+
+use lineside_client::Client;
+use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_quic, eventually, reserved_address};
 use lineside_wire::Role;
+use mdns_sd::{IfKind, ServiceDaemon, ServiceEvent};
+use tokio::time::timeout;
 
 #[tokio::test]
 async fn three_nodes_and_a_gateway_find_each_other_by_one_seed() {
@@ -108,4 +113,48 @@ async fn machines_that_share_an_address_all_become_members() {
         // It is up, and so a member.
         cluster.member_mut(&name).kill();
     }
+}
+
+#[tokio::test]
+async fn a_client_goes_on_after_the_address_of_every_member_has_changed() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press").by_mdns(), Plan::gateway("gateway").by_mdns()]).await;
+    let old = ["press", "gateway"].map(|name| cluster.member(name).address());
+    let running = cluster.client(&["press", "gateway"]).await;
+
+    cluster.restart_all_at_once_as(|plan| plan.set("member.listen", reserved_address())).await;
+    assert!(["press", "gateway"].iter().all(|name| !old.contains(&cluster.member(name).address())));
+    let identity = cluster.identity(Role::Client);
+    let started = eventually("a new client finds the cluster", async || {
+        Client::connect(identity.clone(), old).await.map_err(|error| error.to_string())
+    });
+    for client in [running, started.await] {
+        let sum = eventually("the client is served", async || {
+            add_by_quic(&client, Addends::new(2.0, 3.0)).await.map_err(|error| error.to_string())
+        });
+        assert!(sum.await.is_correct);
+    }
+}
+
+#[tokio::test]
+async fn a_dns_sd_browser_lists_a_gateway_with_its_name_and_http_port() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start(Plan::gateway("gate-4").by_mdns()).await;
+    let gateway = cluster.member("gate-4");
+    let name = format!("Lineside gate-4 ({})._http._tcp.local.", gateway.node().short());
+
+    let browser = ServiceDaemon::new().unwrap();
+    browser.disable_interface(IfKind::All).unwrap();
+    browser.enable_interface(IfKind::LoopbackV4).unwrap();
+    let events = browser.browse("_http._tcp.local.").unwrap();
+    let service = loop {
+        match timeout(PATIENCE, events.recv_async()).await.expect("the gateway is announced").unwrap() {
+            ServiceEvent::ServiceResolved(service) if service.fullname == name => break service,
+            _ => {}
+        }
+    };
+    browser.shutdown().unwrap();
+    let addresses = service.addresses.iter().map(|ip| SocketAddr::new(ip.to_ip_addr(), service.port));
+    assert_eq!(Vec::from_iter(addresses), [gateway.http_address()]);
+    assert_eq!(service.get_property_val_str("path"), Some("/"));
 }

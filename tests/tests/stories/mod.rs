@@ -27,6 +27,7 @@ mod operator;
 mod overload;
 mod pipeline_pushes;
 mod pipelines;
+mod policies;
 mod repository;
 mod restarting;
 mod rollouts;

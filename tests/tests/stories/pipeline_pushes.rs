@@ -32,8 +32,9 @@ fn shares(row: &MemberRow) -> bool {
 
 /// Makes a key, and waits until `press` knows it.
 async fn key(cluster: &TestCluster, models: &[&str]) -> String {
+    let name = models.join("-");
     let mut arguments =
-        vec!["keys", "create", "--name", "line", "--method", "repository.push", "--method", "infer"];
+        vec!["keys", "create", "--name", &name, "--method", "repository.push", "--method", "infer"];
     arguments.extend(models.iter().flat_map(|model| ["--model", model]));
     let key = cluster.lineside("press", &arguments).await.stdout.trim().to_owned();
     eventually("the key is known", async || {

@@ -273,7 +273,7 @@ mod tests {
     fn certificate(role: Role) -> Arc<PeerIdentity> {
         Arc::new(PeerIdentity {
             cluster: lineside_wire::ClusterId::from_bytes([1; 16]),
-            node: lineside_wire::NodeId::from_bytes([2; 16]),
+            node: lineside_wire::NodeId::from_bytes(2_u128.to_be_bytes()),
             role,
             name: "weld".to_owned(),
             not_after: SystemTime::UNIX_EPOCH,
@@ -337,6 +337,9 @@ mod tests {
     #[test]
     fn only_what_tells_the_caller_nothing_beyond_its_rights_is_for_everybody() {
         let free: Vec<_> = rows().filter(|row| row.permission.is_none()).map(|row| row.name).collect();
-        assert_eq!(free, ["gateway.watch", "health", "rpc.discover", "auth.whoami", "auth.logout"]);
+        assert_eq!(
+            free,
+            ["gateway.watch", "usage.query", "health", "rpc.discover", "auth.whoami", "auth.logout"]
+        );
     }
 }

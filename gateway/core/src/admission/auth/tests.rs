@@ -45,7 +45,7 @@ fn origin() -> Origin {
 fn certificate(role: Role) -> Arc<PeerIdentity> {
     Arc::new(PeerIdentity {
         cluster: lineside_wire::ClusterId::from_bytes([1; 16]),
-        node: lineside_wire::NodeId::from_bytes([2; 16]),
+        node: lineside_wire::NodeId::from_bytes(2_u128.to_be_bytes()),
         role,
         name: "weld".to_owned(),
         not_after: SystemTime::UNIX_EPOCH,
