@@ -198,7 +198,6 @@ onNews(() => {
 let lastView = route().name;
 addEventListener("hashchange", () => {
   takeLogin();
-  requests.close();
   dismissConfirmation();
   dismissEnlarged();
   draw();

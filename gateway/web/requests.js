@@ -155,10 +155,12 @@ function row(key, group) {
   return { key, cells, more: opened.key === key && more(group) };
 }
 
-export function close() {
+function close() {
   if (opened.picture) URL.revokeObjectURL(opened.picture);
   opened = { key: "" };
 }
+// Capturing, so that it precedes the drawing of the next view.
+addEventListener("hashchange", close, { capture: true });
 
 /** @param {string} key @param {Request} request */
 async function open(key, request) {

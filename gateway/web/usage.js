@@ -59,7 +59,7 @@ export function view(_rest, query) {
       h(
         "div",
         { class: "toolbar" },
-        h("h3", null, chosen || t.usageAll, " ", chosen && h("a", { class: "small", href: link({ ...query, client: "" }) }, t.usageAll)),
+        h("h2", null, chosen || t.usageAll, " ", chosen && h("a", { class: "small", href: link({ ...query, client: "" }) }, t.usageAll)),
         choice(t.usageMeasure, Object.keys(MEASURES).map((name) => [name, t.usageFields[name]]), measure, choose("measure")),
         choice(t.period, Object.entries(t.usagePeriods), period, choose("period")),
       ),
@@ -74,8 +74,8 @@ export function view(_rest, query) {
 function overTime({ since, rows }, period, measure) {
   const [{ length, count, tick }, { layers: fields, format }] = [PERIODS[period], MEASURES[measure]];
   const times = Array.from({ length: count }, (_, at) => since * 1000 + at * length);
-  const byTime = Map.groupBy(rows, (row) => Number(row.time) * 1000);
-  const layers = fields.map(([name, field]) => ({ name, label: t.usageFields[field], values: times.map((at) => total((byTime.get(at) ?? []).map((row) => row[field]))) }));
+  const byTime = times.map((at) => rows.filter((row) => Number(row.time) * 1000 === at));
+  const layers = fields.map(([name, field]) => ({ name, label: t.usageFields[field], values: byTime.map((some) => total(some.map((row) => row[field]))) }));
   const [label, long] = period === "day" ? [clock, time] : [utcDate, utcDate];
   const axis = { ticks: times.map((at, index) => (index % tick === 1 ? label(at) : "")), titles: times.map(long) };
   const sums = legend(layers.map(({ name, label: text, values }) => [name, `${text} ${format(total(values))}`]));

@@ -164,7 +164,7 @@ def test_an_open_socket_gets_the_new_limit_and_a_key_changes_none_beyond_its_own
     for fields in invalid:
         operator.error("keys.update", "INVALID_PARAMS", id=key, **fields)
     user.error("keys.update", id=key, rate=1000)
-    assert re.search(rf"^{key} .* 6030/min, burst 101$", press.run("keys", "list").stdout, re.M)
+    assert re.search(rf"^{key} .* 6030/min, burst 101 ", press.run("keys", "list").stdout, re.M)
 
 
 def test_calls_of_a_socket_jobs_and_logins_count_once(press, with_key, samples):

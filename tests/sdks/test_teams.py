@@ -67,12 +67,15 @@ class Teams(Cluster):
         self.gate.join_token = self.press.command("token", "create", "--role", "gateway")["token"]
         self.gateways = [self.press, self.gate.start()]
         self.calls = {"shop": over_http, "lab": over_grpc, "line": over_quic}
-        self.secrets = {team: self.press.command("keys", "create", "--name", team, "--model", f"{team}-*")["key"] for team in TEAMS[:2]}
+        self.secrets = {team: self.key(team, "--model", f"{team}-*") for team in ["shop", "lab"]}
         self.secrets["line"] = self.certificate("line", "--model", "line-*", "--quota", "requests=100000/month")
-        self.monitor = self.press.command("keys", "create", "--name", "monitor")["key"]
+        monitor = self.key("monitor")
         for gateway in self.gateways:
-            gateway.api_key = self.monitor
+            gateway.api_key = monitor
             self.wait_for(gateway)
+
+    def key(self, name, *flags):
+        return self.press.command("keys", "create", "--name", name, *flags)["key"]
 
     def certificate(self, name, *flags):
         token = self.press.command("token", "create", "--role", "client", "--name", name, *flags)["token"]
@@ -168,7 +171,7 @@ def test_a_quota_holds_across_gateways_and_restarts(teams):
     limits = {"shop": 60, "lab": 60, "line": teams.usage()["line"] + 12}
     for team, limit in limits.items():
         teams.update(team, "--quota", f"requests={limit}/month")
-    quotas = lambda gateway: {row["name"]: row["limit"] for row in gateway.command("usage")["quotas"]}  # noqa: E731
+    quotas = lambda gateway: {row["name"]: row["limit"] for row in gateway.command("usage")["quotas"]}
     teams.wait_until(lambda: all(quotas(gateway) == limits for gateway in teams.gateways))
     with Traffic(teams) as traffic:
         restart_in_turn(teams, lambda: None)
@@ -207,7 +210,7 @@ def test_a_rotated_key_keeps_its_history_and_both_secrets_work_for_a_time(teams)
 
 
 def test_a_flood_rejects_no_request_of_a_high_priority_and_leaves_a_share_to_a_low_one(teams):
-    keys = {it: teams.press.command("keys", "create", "--name", it, "--priority", it)["key"] for it in ["high", "normal", "low"]}
+    keys = {it: teams.key(it, "--priority", it) for it in ["high", "normal", "low"]}
     teams.gate.wait_for_models(["slow-add"])
     teams.wait_until(lambda: teams.gate.fetch("/v2", headers={"X-Api-Key": keys["low"]}))
     statuses, stopped = [], threading.Event()

@@ -106,7 +106,7 @@ fn as_text(report: &UsageReport, has_step: bool) -> String {
         format!("Since {since}:\n\n{table}")
     };
     if !report.quotas.is_empty() {
-        let mut table = Table::new(["CLIENT", "ID", "QUOTA", "USED", "SHARE", "RETURNS"]).right([3, 4]);
+        let mut table = Table::new(["CLIENT", "ID", "QUOTA", "USED", "USED%", "RETURNS"]).right([3, 4]);
         for QuotaRow { client, name, quota, limit, used, returns } in &report.quotas {
             let amount = if quota.unit == QuotaUnit::Compute { time_us(*used) } else { used.to_string() };
             table.row([

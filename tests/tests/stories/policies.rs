@@ -1,4 +1,4 @@
-//! The policy of a client's certificate, at a gateway and at a node that the client calls directly.
+//! A client's policy, at a gateway and at a node that the client calls directly, and its usage.
 
 use std::net::SocketAddr;
 
@@ -89,4 +89,32 @@ async fn a_daily_rate_does_not_refill_at_a_restart() {
         outcome => Ok(outcome),
     });
     first.await.unwrap_err();
+}
+
+#[tokio::test]
+async fn usage_has_the_rows_and_tokens_that_the_responses_tell() {
+    let mut cluster = TestCluster::empty(&["embed", "reranker", "table-classes", "talk"]).await;
+    cluster.start_all([Plan::up("press")]).await;
+    let mut http = cluster.http("press");
+    let texts = ["bearing is hot", "scratch on the plate"];
+    let chat = json!({"model": "talk", "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 5});
+    let requests = [
+        ("embed", 2, "/v1/embeddings", json!({"model": "embed", "input": texts})),
+        ("reranker", 2, "/v1/rerank", json!({"model": "reranker", "query": "plate", "documents": texts})),
+        ("table-classes", 3, "/v2/models/table-classes/predict", json!([[70, 3], [71, 4], [20, 1]])),
+        ("talk", 1, "/v1/chat/completions", chat),
+    ];
+    let mut expected = Vec::new();
+    for (model, rows, path, body) in requests {
+        let response = http.post(path, &[], body.to_string().as_bytes()).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        let tokens = response.json()["usage"]["total_tokens"].as_u64().unwrap_or(0);
+        expected.push(json!([model, 1, rows, tokens]));
+    }
+    let usage = cluster.lineside("press", &["usage", "--json"]).await;
+    let usage: Value = serde_json::from_str(&usage.stdout).expect(&usage.stderr);
+    let rows = usage["rows"].as_array().unwrap();
+    let counted = rows.iter().map(|row| json!([row["model"], row["requests"], row["rows"], row["tokens"]]));
+    assert_eq!(Vec::from_iter(counted), expected);
+    assert!(rows.iter().all(|row| row["compute_us"].as_u64() > Some(0)), "{usage}");
 }

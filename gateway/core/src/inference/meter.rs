@@ -5,7 +5,8 @@ use std::sync::Arc;
 use lineside_balancer::{InferCall, InferReply};
 use lineside_gateway_upstream::budget::Usage;
 use lineside_wire::{Executed, Fault, GeneratedItem, ModelName, Task, duration, split_tensors};
-use serde::Deserialize;
+use memchr::memmem;
+use serde::{Deserialize, de::IgnoredAny};
 use tokio::time::Instant;
 
 use crate::{
@@ -50,8 +51,14 @@ pub(super) fn of_call(call: &InferCall, items: u32, reply: &InferReply) -> Count
     let rows = rows.max(1);
     // The rows of a batch share its run.
     let compute_us = reply.report.run_us.saturating_mul(rows) / rows.max(reply.report.batch.into());
-    let tokens = call.params.task.and_then(|_| tokens(reply)).unwrap_or(0);
-    Counts { requests: 1, rows, tokens, compute_us, ..Counts::default() }
+    let task = call.params.task.and_then(|_| TaskUse::of(reply)).unwrap_or_default();
+    Counts {
+        requests: 1,
+        rows: rows.max(task.rows.len() as u64),
+        tokens: task.tokens,
+        compute_us,
+        ..Counts::default()
+    }
 }
 
 /// Returns what a failed call is charged: nothing, unless it may have run.
@@ -65,26 +72,33 @@ impl From<Counts> for Usage {
     }
 }
 
-/// Returns the tokens that an embedding or a ranking reports.
-fn tokens(reply: &InferReply) -> Option<u64> {
-    #[derive(Deserialize)]
-    struct Ranking {
-        tokens: u64,
+/// What only the result of a task tells.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TaskUse {
+    /// Of an embedding or a ranking.
+    tokens: u64,
+    /// Of a table, which only the node parses.
+    rows: Vec<IgnoredAny>,
+}
+
+impl TaskUse {
+    fn of(reply: &InferReply) -> Option<Self> {
+        let outputs = split_tensors(reply.result.outputs.clone(), &reply.payload).ok()?;
+        outputs.iter().find_map(|output| match &*output.name {
+            Task::TOKEN_COUNT => {
+                let counts = output.bytes.as_chunks().0.iter().map(|it| u64::from(u32::from_le_bytes(*it)));
+                Some(Self { tokens: counts.sum(), rows: Vec::new() })
+            }
+            Task::PREDICTION => {
+                let json = output.bytes.get(size_of::<u32>()..)?;
+                // This spares other predictions a second parse.
+                let tells = json.starts_with(b"{\"rows\"") || memmem::find(json, b"\"tokens\"").is_some();
+                tells.then(|| serde_json::from_slice(json).ok())?
+            }
+            _ => None,
+        })
     }
-    split_tensors(reply.result.outputs.clone(), &reply.payload).ok()?.iter().find_map(|output| match &*output
-        .name
-    {
-        Task::TOKEN_COUNT => {
-            Some(output.bytes.as_chunks().0.iter().map(|it| u64::from(u32::from_le_bytes(*it))).sum())
-        }
-        // The search spares other predictions a second parse.
-        Task::PREDICTION if memchr::memmem::find(&output.bytes, b"\"tokens\"").is_some() => {
-            serde_json::from_slice(output.bytes.get(size_of::<u32>()..)?)
-                .ok()
-                .map(|Ranking { tokens }| tokens)
-        }
-        _ => None,
-    })
 }
 
 /// Charges a generation when it is dropped, so that one that is cancelled pays for what it got.

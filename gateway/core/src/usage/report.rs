@@ -22,7 +22,7 @@ pub struct Counts {
     pub rejected: u64,
     /// Those that the cluster failed, or whose client stopped waiting.
     pub failed: u64,
-    /// Rows of tensors, texts, documents and generations.
+    /// Rows of tensors and tables, texts, documents and generations.
     pub rows: u64,
     /// Tokens of prompts, completions, and embedded or ranked texts.
     pub tokens: u64,
