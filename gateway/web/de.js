@@ -120,6 +120,7 @@ export default {
   recordsMissing: "Aufzeichnungen fehlen",
   diskLow: (name) => `${name}: Der Speicherplatz wird knapp`,
   retentionCut: (name) => `${name}: Der Datenträger ist zu klein für die Aufzeichnungen`,
+  quotaLow: "Ein Kontingent ist fast oder ganz verbraucht",
   keyExpiry: "Ein API-Schlüssel läuft ab oder ist abgelaufen",
   noLosses: "Nichts hängt allein von dieser Maschine ab.",
   hasAuthority: "CA-Host",

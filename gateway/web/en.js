@@ -141,6 +141,7 @@ const en = {
   recordsMissing: "Records are missing",
   diskLow: (/** @type {string} */ name) => `${name}: disk space is low`,
   retentionCut: (/** @type {string} */ name) => `${name}: the disk is too small for its records`,
+  quotaLow: "A quota is nearly or fully used",
   keyExpiry: "An API key expires or has expired",
   noLosses: "Nothing depends on this machine alone.",
   hasAuthority: "CA host",

@@ -24,7 +24,7 @@ const BY_ORDER = /^(unloaded on request|not loaded: this node loads models on re
 const INTENDED = ["cordon", "unloaded", "sharing", "isolation"];
 
 /** Subjects that a member reports about other machines, or about the whole cluster. */
-const NOT_OWN = ["missing_records", "api_keys", "ca_certificate"];
+const NOT_OWN = ["missing_records", "api_keys", "quotas", "ca_certificate"];
 
 /** Subjects of problems that usually pass within seconds. */
 const PASSING = ["loading", "trust"];
@@ -180,6 +180,7 @@ export function heading(diagnostic, t) {
   if (member && about === "disk") return t.diskLow(member);
   if (member && about === "retention") return t.retentionCut(member);
   if (about === "api_keys") return t.keyExpiry;
+  if (about === "quotas") return t.quotaLow;
   if (about === "brokers") return t.brokerTrouble;
   if (about === "webhooks") return t.webhookTrouble;
   const name = model ?? member;

@@ -116,6 +116,7 @@ export default {
   recordsMissing: "记录缺失",
   diskLow: (name) => `${name}：磁盘空间不足`,
   retentionCut: (name) => `${name}：磁盘容量不足以保存全部记录`,
+  quotaLow: "有配额即将用尽或已用尽",
   keyExpiry: "有 API 密钥即将过期或已过期",
   noLosses: "没有任何内容仅依赖此机器。",
   hasAuthority: "CA 主机",

@@ -190,7 +190,7 @@ def test_a_quota_holds_across_gateways_and_restarts(teams):
     assert (response.status, response.json()["limit"]) == (429, "quota")
     assert f"returns at {returns:%Y-%m-%dT%H:%M}" in response.json()["error"]
     assert abs(int(response.headers["retry-after"]) - (returns - datetime.now(UTC)).total_seconds()) < 60
-    teams.wait_until(lambda: "requests=60/month" in teams.press.run("status").stdout)
+    teams.wait_until(lambda: teams.press.run("status").stdout.count("shop has used all of its quota requests=60/month") == 1)
     for team in TEAMS:
         teams.update(team, "--quota", "requests=100000/month" if team == "line" else "none")
         teams.wait_until(lambda team=team: all(teams.send(team, gateway) == "OK" for gateway in teams.gateways))

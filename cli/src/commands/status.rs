@@ -38,6 +38,7 @@ const URGENT: &[&str] = &[
     subject::RETENTION,
     subject::JOB_STORE,
     subject::API_KEYS,
+    subject::QUOTAS,
     subject::HTTPS_CERTIFICATE,
     subject::CA_CERTIFICATE,
     lineside_wire::problem::COPIES,

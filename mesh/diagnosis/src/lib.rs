@@ -140,6 +140,9 @@ pub mod subject {
 /// Subjects that follow from the trust list, so that many members report the same.
 const FROM_TRUST_LIST: [&str; 2] = [subject::API_KEYS, subject::CA_CERTIFICATE];
 
+/// Subjects of which several members report the same message, which is listed once.
+const SHARED: [&str; 4] = [subject::STATIONS, subject::MISSING_RECORDS, subject::SOFTWARE, subject::QUOTAS];
+
 /// One problem or warning of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterDiagnostic {
@@ -218,11 +221,9 @@ pub fn diagnose(
     // Every member reports the same version mismatch. Keep the most severe report for each model.
     let mut seen_models = BTreeSet::new();
     found.retain(|report| report.about != subject::VERSIONS || seen_models.insert(report.model.clone()));
-    // Likewise, several members report the same stopped station, missing records or outdated member.
     let mut seen_messages = BTreeSet::new();
     found.retain(|report| {
-        ![subject::STATIONS, subject::MISSING_RECORDS, subject::SOFTWARE].contains(&report.about.as_str())
-            || seen_messages.insert(report.message.clone())
+        !SHARED.contains(&report.about.as_str()) || seen_messages.insert(report.message.clone())
     });
     found
 }
@@ -254,8 +255,8 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
             if is_from_trust_list && speaker != Some(row.node) {
                 continue;
             }
-            let unnamed = [subject::VERSIONS, subject::STATIONS, subject::MISSING_RECORDS, subject::SOFTWARE];
-            let diagnostic = if is_from_trust_list || unnamed.contains(&report.about.as_str()) {
+            let is_shared = report.about == subject::VERSIONS || SHARED.contains(&report.about.as_str());
+            let diagnostic = if is_from_trust_list || is_shared {
                 // The message names the key, the nodes, the station or the member, so its reporter is irrelevant.
                 ClusterDiagnostic::problem(&report.about, report.message.clone())
             } else {
