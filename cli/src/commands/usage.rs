@@ -67,8 +67,8 @@ impl UsageArgs {
             }
             let missing = printable(&report.missing.join(", ")).to_string();
             output::note(format_args!(
-                "\nwarning: this lacks the counts of {missing}, which did not respond: start the gateway, or if it is gone \
-                 for good, remove it with `lineside members rm`"
+                "\nwarning: this lacks the counts of {missing}, which did not respond as a gateway: start it; \
+                 `lineside members rm` gives up its counts for good"
             ));
             Ok(Exit::Degraded)
         })

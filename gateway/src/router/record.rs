@@ -64,10 +64,16 @@ impl Exchange<'_> {
     fn count_for_key(&self, summary: &RequestOutcome<'_>) {
         if self.counts_for_key {
             self.shard.shared.count_request(self.caller.as_ref(), summary);
-            if self.may_infer {
-                let model = self.state.model.get().map(String::as_str);
-                self.shard.shared.count_unsuccessful(self.caller.as_ref(), model, summary);
-            }
+        }
+        // These only make a job wait.
+        let is_busy = || {
+            summary.status == StatusCode::TOO_MANY_REQUESTS
+                || summary.status == StatusCode::SERVICE_UNAVAILABLE
+        };
+        // A response without a code passes on a job's result, which was counted when the job ran.
+        if summary.code.is_some() && self.may_infer && (self.counts_for_key || !is_busy()) {
+            let model = self.state.model.get().map(String::as_str);
+            self.shard.shared.count_unsuccessful(self.caller.as_ref(), model, summary);
         }
     }
 

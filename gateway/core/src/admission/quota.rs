@@ -89,7 +89,7 @@ impl ClientQuotas {
                 Ok(reservation) => reserved.0.push(reservation),
                 Err(over) => {
                     reserved.settle(Usage::ZERO);
-                    return Err(rejection(client, quotas, over, now_ms));
+                    return Err(rejection(client, (quotas, budget.used_by_all().0), over, now_ms));
                 }
             }
         }
@@ -122,14 +122,17 @@ const fn part(usage: Usage, unit: QuotaUnit) -> u64 {
     }
 }
 
-fn rejection(client: &str, quotas: &[Quota], over: OverBudget, now_ms: u64) -> Fault {
+fn rejection(client: &str, (quotas, used): (&[Quota], Usage), over: OverBudget, now_ms: u64) -> Fault {
     let (message, wait) = match over.cause {
         Shortage::Spent(lacking) => {
             let quota = quotas.iter().find(|quota| part(lacking, quota.unit) > 0).unwrap_or(&quotas[0]);
             let returns = time::text(end_of_period(now_ms, over.retry_after) * 1000);
+            // The tenth allows for counts that are on their way.
+            let is_stranded = part(used, quota.unit) < quota.amount - quota.amount / 10;
+            let what = if is_stranded { "all that the present gateways hold of" } else { "up" };
             let text = format!(
-                "{client:?} has used up its quota {quota}, which returns at {returns}: wait, or have it raised with --quota \
-                 of `lineside keys update` or `lineside certs update`"
+                "{client:?} has used {what} its quota {quota}, which returns at {returns}: wait, or have it raised with \
+                 --quota of `lineside keys update` or `lineside certs update`"
             );
             (text, over.retry_after)
         }

@@ -219,7 +219,7 @@ impl Ledger {
 
     /// Whether this period has nothing to remember.
     pub(super) fn is_unused(&self) -> bool {
-        self.expenses().is_zero()
+        self.record.today == Account { day: self.day(), ..Account::default() }
     }
 
     pub(super) const fn limits(&self) -> &Limits {
@@ -383,6 +383,13 @@ impl Ledger {
             let total = today.borrowed.entry(lender).or_default();
             changed |= !result.total.fits(*total);
             *total = total.zip(result.total, u64::max);
+        }
+        // A period's quota is divided once. A gateway that has come or returned since takes its place in that division.
+        if let (Holders::All(_), Some(host), None) = (&self.terms.holders, &self.host, &today.share)
+            && result.day == Some(today.day)
+        {
+            today.share = result.shares.first().map(|share| share.beside(host));
+            changed |= today.share.is_some();
         }
         changed |= set_membership(holders, from, !result.shares.is_empty());
         if let Some(claim) = claim {

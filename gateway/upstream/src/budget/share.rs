@@ -38,6 +38,12 @@ impl Share {
         (!positions.is_empty()).then_some(Self { holders, positions })
     }
 
+    /// The share of `host` in the same division, which is nothing if it is not among the holders.
+    pub(super) fn beside(&self, host: &Host) -> Self {
+        let none = || Self { holders: self.holders.clone(), positions: Vec::new() };
+        Self::of(host, &self.holders).unwrap_or_else(none)
+    }
+
     /// The shares of all holders add up to exactly `limit`, and none shrinks when `limit` grows.
     pub(super) fn amount(&self, limit: Usage) -> Usage {
         let count = self.holders.len().max(1) as u64;

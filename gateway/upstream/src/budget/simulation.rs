@@ -62,8 +62,8 @@ struct Cluster {
     start: Instant,
     elapsed: Duration,
     config: BudgetConfig,
-    /// Whether all gateways are holders.
-    is_quota: bool,
+    /// For a quota, the number of gateways that are known, which are all holders.
+    known: Option<usize>,
     machines: [Machine; 4],
     network: Vec<Message>,
     sent: BTreeMap<Day, Usage>,
@@ -88,7 +88,7 @@ impl Cluster {
             start: tokio::time::Instant::now().into_std(),
             elapsed: Duration::ZERO,
             config,
-            is_quota,
+            known: is_quota.then_some(NAMES.len()),
             machines: Default::default(),
             network: Vec::new(),
             sent: BTreeMap::new(),
@@ -99,8 +99,8 @@ impl Cluster {
 
     fn terms(&self) -> Terms {
         let terms = Terms::from(&self.config);
-        let all = Holders::All((0..NAMES.len()).map(|at| node(at).to_string()).collect());
-        if self.is_quota { Terms { holders: all, ..terms } } else { terms }
+        let all = self.known.map(|known| Holders::All((0..known).map(|at| node(at).to_string()).collect()));
+        Terms { holders: all.unwrap_or(terms.holders), ..terms }
     }
 
     /// SplitMix64.
@@ -339,6 +339,29 @@ fn a_day_of_crashes_and_lost_messages_loses_little() {
         cluster.heal();
         let sent = cluster.drain(3);
         assert!(sent >= LIMIT.requests * 9 / 10, "seed {seed}: {sent}");
+    }
+}
+
+#[test]
+fn gateways_that_join_or_return_within_a_period_neither_add_to_a_quota_nor_strand_it() {
+    for seed in 0..30 {
+        let mut cluster = Cluster::new(seed, true);
+        (1..4).for_each(|at| cluster.stop(at));
+        cluster.known = Some(1 + seed as usize % 3);
+        cluster.next_day();
+        cluster.settle_down();
+        assert_eq!(cluster.drain(0), LIMIT.requests / (1 + seed % 3));
+
+        cluster.known = Some(4);
+        cluster.reload(0);
+        cluster.heal();
+        (0..800).for_each(|_| cluster.step(Hazard::None));
+        cluster.heal();
+        let sent = cluster.drain(3);
+        assert!(sent >= LIMIT.requests * 9 / 10, "seed {seed}: {sent}");
+        cluster.next_day();
+        cluster.settle_down();
+        assert_eq!(cluster.drain(2), LIMIT.requests, "seed {seed}");
     }
 }
 

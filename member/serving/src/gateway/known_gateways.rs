@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lineside_member_control::cluster::fan_out;
-use lineside_wire::{MemberRow, MemberState, NodeId};
+use lineside_wire::{MemberRow, MemberState, NodeId, Standing};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +21,10 @@ pub(crate) type Sightings = BTreeMap<NodeId, Sighting>;
 pub(crate) struct Sighting {
     /// When the gateway last ran, in days since 1970.
     pub(crate) day: u64,
+    /// The member's start counter.
+    epoch: u64,
+    /// False once the member has started as a node only.
+    is_gateway: bool,
     pub(crate) name: String,
 }
 
@@ -42,10 +45,13 @@ impl KnownGateways {
         is_revoked: impl Fn(NodeId) -> bool,
         today: u64,
     ) {
-        let others =
-            fan_out::other_gateways(rows, own.node).into_iter().map(|other| (other.to.node, other.name));
-        let running = others.chain([(own.node, own.name.clone())]);
-        self.merge(running.map(|(node, name)| (node, Sighting { day: today, name })).collect());
+        let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+        let others = present.filter_map(|row| row.member.as_ref()).filter(|other| other.node != own.node);
+        let was_gateway = |node| self.0.lock().get(&node).is_some_and(|known| known.is_gateway);
+        let seen = others.chain([own]).filter(|it| it.gateway || was_gateway(it.node)).map(|it| {
+            (it.node, Sighting { day: today, epoch: it.epoch, is_gateway: it.gateway, name: it.name.clone() })
+        });
+        self.merge(seen.collect());
         self.0.lock().retain(|node, _| !is_revoked(*node));
     }
 
@@ -65,7 +71,7 @@ impl KnownGateways {
     /// Returns the gateways that hold a share of the quotas `today`.
     pub(crate) fn holders(&self, today: u64) -> Sightings {
         let mut all = self.all();
-        all.retain(|_, sighting| today <= sighting.day.saturating_add(HOLDER_DAYS));
+        all.retain(|_, sighting| sighting.is_gateway && today <= sighting.day.saturating_add(HOLDER_DAYS));
         all
     }
 }
