@@ -36,7 +36,7 @@ impl PeerIdentity {
     /// Whether the holder [was given a policy](crate::Subject::with_policy) when it joined.
     #[must_use]
     pub fn is_issued_with_policy(&self) -> bool {
-        self.role == Role::Client && self.node.as_bytes().ends_with(&self.node.client_id())
+        self.role == Role::Client && self.node.has_policy_mark()
     }
 
     /// Whether only a process with access to the data directory of `member` can have this identity: it is the member's

@@ -1,6 +1,7 @@
 """Models are listed, and lists and arrays are converted to their datatypes."""
 
 import os
+import uuid
 
 import lineside_client as lineside
 import numpy as np
@@ -122,7 +123,7 @@ def test_a_list_loads_a_model_on_demand(tmp_path):
 
 def test_a_key_that_may_only_infer_sends_arrays_as_they_are(connect, fake, press, create_key):
     gateway = fake(forward(press))
-    client = connect(gateway.url, discover=False, api_key=create_key("only-infer", "--method", "infer"))
+    client = connect(gateway.url, discover=False, api_key=create_key(f"only-infer-{uuid.uuid4().hex}", "--method", "infer"))
     assert add(client, np.array([1], np.float32)) == [2]
     with pytest.raises(lineside.InvalidRequest, match="FP64 was sent"):
         add(client, np.array([1.0]))

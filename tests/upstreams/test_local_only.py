@@ -83,7 +83,8 @@ def test_the_tables_have_all_that_runs_a_model(edge):
     assert {path for path in runs_model if "/versions/" not in path} == ROUTES.keys()
     methods = edge.result("rpc.discover")["methods"]
     takes = lambda method, name: any(param["name"] == name for param in method["params"])
-    assert {method["name"] for method in methods if takes(method, "local_only")} - {"keys.create"} <= METHODS.keys()
+    of_keys = {"keys.create", "keys.update"}
+    assert {method["name"] for method in methods if takes(method, "local_only")} - of_keys <= METHODS.keys()
 
 
 @pytest.mark.parametrize("template", ROUTES)

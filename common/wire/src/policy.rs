@@ -195,6 +195,12 @@ impl NodeId {
     pub const fn client_id(&self) -> [u8; 8] {
         *self.as_bytes().first_chunk().expect("a node id has 16 bytes")
     }
+
+    /// Whether the id's halves are equal, which marks a client that was given a policy when it joined.
+    #[must_use]
+    pub fn has_policy_mark(&self) -> bool {
+        self.as_bytes().ends_with(&self.client_id())
+    }
 }
 
 #[cfg(test)]

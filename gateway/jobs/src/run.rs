@@ -133,7 +133,7 @@ async fn rank_jobs(gateway: &Gateway, jobs: &Jobs) {
     }
 }
 
-/// Cancels the jobs of API keys that are no longer valid.
+/// Cancels the jobs of clients that are no longer valid.
 async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
     let owners = match jobs.store.owners().await {
         Ok(owners) => owners,
@@ -143,13 +143,12 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
         }
     };
     for owner in owners {
-        let Owner::Key(id) = owner else { continue };
-        if gateway.shared.auth.key_of(id).is_some() {
+        if gateway.shared.auth.job_owner(owner).is_some() {
             continue;
         }
         match jobs.store.cancel_all(owner, now()).await {
             Ok(count) => {
-                tracing::info!(count, "cancelled the jobs of an API key that is no longer valid");
+                tracing::info!(count, "cancelled the jobs of a key or certificate that is no longer valid");
             }
             Err(error) => {
                 tracing::warn!(%error, "jobs of a revoked key are still queued: the job store does not \

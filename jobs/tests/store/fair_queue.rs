@@ -59,3 +59,32 @@ async fn the_owners_priority_comes_first_also_for_waiting_jobs_and_the_lowest_ke
         [(high, 0), (normal, 1), (low, 1)].map(|it| started.iter().filter(|one| **one == it).count());
     assert_eq!(counts, [28, 2, 2]);
 }
+
+#[tokio::test]
+async fn a_jobs_priority_orders_only_the_jobs_of_its_owner() {
+    let shelf = Shelf::new();
+    let [modest, pushy] = [1, 2].map(|id| Owner::Key([id; 8]));
+    let jobs = [
+        ('a', modest, 0),
+        ('b', modest, 9),
+        ('c', modest, 0),
+        ('X', pushy, 2),
+        ('Y', pushy, 1),
+        ('Z', pushy, 1),
+    ];
+    let mut ids = Vec::new();
+    for (name, owner, priority) in jobs {
+        ids.push(shelf.submit(NewJob { priority, ..named(name, owner, None) }).await.id);
+    }
+    assert_eq!(shelf.get(ids[2]).await.ahead, Some(2));
+    shelf.submit(NewJob { owner: modest, ..job("weld") }).await;
+    assert_eq!(
+        shelf.store.models().await.unwrap(),
+        ["press", "weld"].map(|model| (model.to_owned(), 0.into()))
+    );
+    let mut order = String::new();
+    while let Some(claim) = shelf.claim("press", 1).await {
+        order.push_str(&claim.request.target);
+    }
+    assert_eq!(order, "bYaZcX");
+}

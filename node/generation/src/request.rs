@@ -37,7 +37,7 @@ pub struct GenerateRequest {
     pub logprobs: Option<usize>,
     /// Identifies the caller. Among queued requests, the one whose caller has the fewest running requests is next.
     pub caller: u64,
-    /// The client's priority, and then the requested one, of which 1 is the highest and 255 the lowest. 0 means 128.
+    /// The client's priority, which the requested one can only lower.
     pub priority: CallPriority,
     /// The request's time in seconds since 1970, for templates that include the date. `None` means now.
     pub asked_at: Option<u64>,

@@ -40,9 +40,6 @@ const LINE_CHUNK_DIVISOR: usize = 4;
 /// which rounds differently. A completion would then depend on how its prompt was chunked, and so on the other callers.
 const PREFILL_MIN: usize = 2;
 
-/// The default priority. It is in the middle, so that lower priorities exist.
-const DEFAULT_PRIORITY: u8 = 128;
-
 /// One in this many chunks goes to the oldest prompt. The others go to the prompt with the fewest tokens left.
 const OLDEST_CHUNK_PERIOD: u64 = 4;
 
@@ -355,9 +352,7 @@ impl Schedule {
         let paused = self.waiting.iter().position(|waiting| waiting.paused.is_some());
         let turn = |(at, Waiting { slot_request, .. }): &(usize, &Waiting)| {
             let of_caller = self.running().filter(|request| request.caller == slot_request.caller).count();
-            let CallPriority { client, requested } = slot_request.priority;
-            let rank = if requested == 0 { DEFAULT_PRIORITY } else { requested };
-            (client.at_turn(self.admissions as u32), rank, of_caller, *at)
+            (slot_request.priority.lowered().at_turn(self.admissions as u32), of_caller, *at)
         };
         paused.or_else(|| self.waiting.iter().enumerate().min_by_key(turn).map(|(at, _)| at))
     }

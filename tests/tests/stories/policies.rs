@@ -1,6 +1,6 @@
 //! A client's policy, at a gateway and at a node that the client calls directly, and its usage.
 
-use std::net::SocketAddr;
+use std::{fs, net::SocketAddr};
 
 use lineside_client::Client;
 use lineside_tests::{Addends, Outsider, Plan, TestCluster, eventually};
@@ -111,10 +111,56 @@ async fn usage_has_the_rows_and_tokens_that_the_responses_tell() {
         let tokens = response.json()["usage"]["total_tokens"].as_u64().unwrap_or(0);
         expected.push(json!([model, 1, rows, tokens]));
     }
+    let job = [("prefer", "respond-async, wait=30")];
+    let failed = http.post("/v2/models/table-classes/predict", &job, b"[[1]]").await.unwrap();
+    assert_eq!(failed.status, 400, "{}", failed.text());
     let usage = cluster.lineside("press", &["usage", "--json"]).await;
     let usage: Value = serde_json::from_str(&usage.stdout).expect(&usage.stderr);
     let rows = usage["rows"].as_array().unwrap();
     let counted = rows.iter().map(|row| json!([row["model"], row["requests"], row["rows"], row["tokens"]]));
     assert_eq!(Vec::from_iter(counted), expected);
+    assert_eq!(json!(Vec::from_iter(rows.iter().map(|row| &row["rejected"]))), json!([0, 0, 1, 0]));
     assert!(rows.iter().all(|row| row["compute_us"].as_u64() > Some(0)), "{usage}");
+}
+
+#[tokio::test]
+async fn a_member_that_is_no_longer_a_gateway_holds_no_share_of_a_new_quota() {
+    let mut cluster = TestCluster::founded(&["add"], Plan::up("press")).await;
+    cluster.join_all("press", [Plan::up("weld")]).await;
+    let (press, data) = (cluster.member("press").address(), cluster.member("weld").data().to_owned());
+    let known = cluster.member("press").data().join("state/gateway.json");
+    let is_saved = async |text: &str| {
+        eventually(text, async || match fs::read_to_string(&known).unwrap_or_default() {
+            saved if saved.contains(text) => Ok(()),
+            saved => Err(saved),
+        })
+        .await;
+    };
+    is_saved("weld").await;
+    cluster.member_mut("weld").kill();
+    cluster.restart_as("weld", |_| Plan::node("weld").in_directory(data)).await;
+    is_saved("false").await;
+
+    let line = join(&cluster, &["--quota", "requests=4/month"]).await;
+    for _ in 0..4 {
+        is_served(&line, press).await;
+    }
+}
+
+#[tokio::test]
+async fn revoking_a_certificate_cancels_the_jobs_that_wait_for_its_quota() {
+    let cluster = TestCluster::founded(&["add"], Plan::up("press")).await;
+    let (line, press) =
+        (join(&cluster, &["--quota", "requests=0/month"]).await, cluster.member("press").address());
+    let job = json!({"model": "add", "input": {"a": [1], "b": [2]}});
+    let _: Value =
+        eventually("the job is accepted", async || line.call(press, "jobs.submit", &job).await).await;
+    assert_eq!(cluster.lineside("press", &["certs", "revoke", "line"]).await.code, Some(0));
+    eventually("the job is cancelled", async || {
+        match cluster.lineside("press", &["jobs", "list"]).await.stdout {
+            jobs if jobs.contains("canceled") => Ok(()),
+            jobs => Err(jobs),
+        }
+    })
+    .await;
 }

@@ -284,7 +284,7 @@ impl Auth {
         })
     }
 
-    /// Returns the caller on whose behalf a job runs; `None` if its key is no longer valid.
+    /// Returns the caller on whose behalf a job runs; `None` if its key, or its certificate's policy, is no longer valid.
     pub fn job_owner(&self, owner: Owner) -> Option<Caller> {
         let internal = Caller::internal(owner, false);
         match owner {
@@ -293,7 +293,8 @@ impl Auth {
                 Some(Caller { who: Who::Key(key), account: Some(account), ..internal })
             }
             Owner::Certificate(node) => {
-                Some(Caller { account: self.keys.load().of_holder(node), ..internal })
+                let account = self.keys.load().of_holder(node);
+                (account.is_some() || !node.has_policy_mark()).then_some(Caller { account, ..internal })
             }
             Owner::Loopback | Owner::Keyless(_) => Some(internal),
         }

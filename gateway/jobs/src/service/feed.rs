@@ -17,7 +17,9 @@ use futures_util::{
     stream::{self, FuturesUnordered},
 };
 use http::StatusCode;
-use lineside_gateway_core::{admission::auth::Who, errors::Rejection, transport::response::HttpResponse};
+use lineside_gateway_core::{
+    admission::auth::Permission, errors::Rejection, transport::response::HttpResponse,
+};
 use lineside_jobs::{Job, Owner, changes_since};
 use lineside_wire::{Fault, FaultCode, NodeId};
 use serde::{Deserialize, Serialize};
@@ -202,12 +204,11 @@ impl Feed {
         cursor
     }
 
-    /// Returns whether the caller may still see its jobs. Its API key may have been revoked.
+    /// Returns whether the caller may still see its jobs. Its key may have been revoked, rotated or restricted.
     fn is_allowed(&self) -> bool {
-        match &self.service.caller.who {
-            Who::Key(key) => self.service.gateway.shared.auth.key_of(*key.id).is_some(),
-            Who::Anonymous(_) | Who::Certificate(_) | Who::Internal { .. } => true,
-        }
+        let allows =
+            |permission| self.service.gateway.shared.auth.allows(&self.service.caller, permission, None);
+        allows(Permission::Infer) || allows(Permission::AllJobs)
     }
 }
 

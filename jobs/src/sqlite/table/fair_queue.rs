@@ -1,8 +1,9 @@
 //! The order of waiting jobs. Every query is one seek in an index, however long the queue is.
 //!
-//! Jobs start by their owner's priority, and then by their own. Each lower priority of owners leads once in
-//! [`Priority::TURNS`] starts. Within a model and a priority, owners take turns. Within an owner, its sources do: each batch, each broker, and its
-//! single jobs together. Within a source, jobs start in the order of their arrival.
+//! Jobs start by their owner's priority, and each lower one leads once in [`Priority::TURNS`] starts. Within a model and
+//! that priority, owners take turns. A job's own priority orders only the jobs of its owner. Within it, the owner's
+//! sources take turns: each batch, each broker, and its single jobs together. Within a source, jobs start in the order
+//! of their arrival.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +31,8 @@ const AHEAD_MAX: i64 = 10_000;
 /// The round-robin cursors.
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
-    /// The owner served last, by model and rank.
-    owners: BTreeMap<(String, i64), Vec<u8>>,
+    /// The owner served last, by model and the owners' priority.
+    owners: BTreeMap<(String, Priority), Vec<u8>>,
     /// The source served last, by model, rank and owner.
     sources: BTreeMap<(String, i64, Vec<u8>), Value>,
     /// The jobs that have started, by model.
@@ -44,11 +45,20 @@ impl Table {
             "WITH RECURSIVE each (model) AS (SELECT min(model) FROM jobs WHERE status = 'waiting' UNION ALL \
              SELECT (SELECT min(model) FROM jobs WHERE status = 'waiting' AND model > each.model) FROM each \
              WHERE each.model IS NOT NULL) \
-             SELECT model, (SELECT min(rank) FROM jobs WHERE status = 'waiting' AND model = each.model) \
-             FROM each WHERE model IS NOT NULL",
+             SELECT model FROM each WHERE model IS NOT NULL",
         )?;
-        let models = models.query_map((), |row| Ok((row.get(0)?, priority_of(row.get(1)?))))?;
-        Ok(models.collect::<Result<_, _>>()?)
+        let models: Vec<String> = models.query_map((), |row| row.get(0))?.collect::<Result<_, _>>()?;
+        let mut heads = Vec::new();
+        for model in models {
+            heads.extend(self.first("ORDER BY rank, owner", [&model])?.map(|head| (model, head)));
+        }
+        // The numbers of different owners are not comparable.
+        let is_of_one = heads.array_windows().all(|[(_, one), (_, other)]| one.owner == other.owner);
+        let priority = |rank| match priority_of(rank) {
+            priority if is_of_one => priority,
+            priority => CallPriority { requested: 0, ..priority },
+        };
+        Ok(heads.into_iter().map(|(model, head)| (model, priority(head.rank))).collect())
     }
 
     /// Ranks the present and future jobs of these owners by these priorities.
@@ -84,12 +94,9 @@ impl Table {
                 .first("AND rank > ?2 ORDER BY rank, owner", params![model, rank_before(leading)])?
                 .unwrap_or(first);
         }
-        let (rank, mut next) = (first.rank, first);
-        let level = (model.to_owned(), rank);
-        if let Some(last) = self.cursors.owners.get(&level) {
-            let later = "AND rank = ?2 AND owner > ?3 ORDER BY owner";
-            next = self.first(later, params![model, rank, last])?.unwrap_or(next);
-        }
+        let level = (model.to_owned(), priority_of(first.rank).client);
+        let mut next = self.next_owner(&level, first)?;
+        let rank = next.rank;
         let of_owner = (model.to_owned(), rank, next.owner.clone());
         if let Some(last) = self.cursors.sources.get(&of_owner) {
             let later = format!("AND rank = ?2 AND owner = ?3 AND {SOURCE} > ?4 ORDER BY owner");
@@ -103,7 +110,29 @@ impl Table {
         Ok(Some(JobId { member: self.member, number: next.number.cast_unsigned() }))
     }
 
-    /// Counts the jobs that certainly start before a waiting one: those of a higher priority, and earlier ones of its source.
+    /// Returns the most urgent job of the owner whose turn it is. `first` is the first job of the owners' `level`.
+    fn next_owner(
+        &self,
+        level @ (model, priority): &(String, Priority),
+        first: Waiting,
+    ) -> Result<Waiting, StoreError> {
+        let last = self.cursors.owners.get(level).cloned().unwrap_or_default();
+        let (mut candidates, mut head) = (Vec::new(), Some(first));
+        // Two seeks for each priority that jobs have, of which few are in use.
+        while let Some(first) = head {
+            let rank = first.rank;
+            let later =
+                self.first("AND rank = ?2 AND owner > ?3 ORDER BY owner", params![model, rank, last])?;
+            candidates.push(later.unwrap_or(first));
+            let end = rank_before(*priority) + RANKS_APART;
+            head =
+                self.first("AND rank > ?2 AND rank < ?3 ORDER BY rank, owner", params![model, rank, end])?;
+        }
+        let next = candidates.into_iter().min_by_key(|job| (job.owner <= last, job.owner.clone(), job.rank));
+        Ok(next.expect("the first job is a candidate"))
+    }
+
+    /// Counts the jobs that start before a waiting one: those of a higher priority, and earlier ones of its source.
     pub(super) fn ahead(&self, id: JobId, model: &str) -> Result<u64, StoreError> {
         let own = format!("SELECT rank, owner, {SOURCE}, seq FROM jobs WHERE number = ?1");
         let (rank, owner, source, seq): (i64, Value, Value, i64) =
@@ -111,11 +140,14 @@ impl Table {
                 Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?))
             })?;
         let mut count = self.db.prepare_cached(&format!(
-            "SELECT count(*) FROM (SELECT 1 FROM {WAITING} AND rank < ?2 UNION ALL \
+            "SELECT count(*) FROM (SELECT 1 FROM (SELECT rank, owner FROM {WAITING} AND rank < ?2 LIMIT ?6) \
+             WHERE rank < ?7 OR owner = ?3 UNION ALL \
              SELECT 1 FROM {WAITING} AND rank = ?2 AND owner = ?3 AND {SOURCE} = ?4 AND seq < ?5 LIMIT ?6)"
         ))?;
-        let count: i64 =
-            count.query_row(params![model, rank, owner, source, seq, AHEAD_MAX], |row| row.get(0))?;
+        let count: i64 = count.query_row(
+            params![model, rank, owner, source, seq, AHEAD_MAX, rank_before(priority_of(rank).client)],
+            |row| row.get(0),
+        )?;
         Ok(count.cast_unsigned())
     }
 

@@ -210,16 +210,15 @@ fn a_long_conversation_stays_cached_while_short_requests_fit_beside_it() {
 fn requests_are_ordered_by_priority_and_then_by_their_caller_s_load() {
     let mut schedule = Schedule::new(with_slots(1));
     let mut order = Vec::new();
-    for (id, caller, priority) in [(1, 1, 0), (2, 1, 2), (3, 2, 1)] {
-        schedule
-            .offer(SlotRequest { caller, priority: priority.into(), ..slot_request(id, &[1; 5], 5) })
-            .unwrap();
+    let high = CallPriority { client: lineside_wire::Priority::High, requested: 0 };
+    for (id, priority) in [(1, 3.into()), (2, 0.into()), (3, 1.into()), (4, high)] {
+        schedule.offer(SlotRequest { priority, ..slot_request(id, &[1; 5], 5) }).unwrap();
     }
     while let Some((id, ..)) = prefill(&mut schedule) {
         order.push(id);
         let _ = schedule.end(id);
     }
-    assert_eq!(order, [3, 2, 1]);
+    assert_eq!(order, [4, 2, 3, 1]);
 
     let mut schedule = Schedule::new(with_slots(2));
     for (id, caller) in [(1, 1), (2, 1), (3, 2)] {
