@@ -15,7 +15,7 @@ from harness.scripted import scripted_gguf
 os.environ |= {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LANGSMITH_TRACING": "false", "HF_HUB_OFFLINE": "1"}
 
 # Tests with these fixtures need a direct connection, or none with a key.
-DIRECT = {"http", "grpc", "authority", "member"}
+DIRECT = {"http", "grpc", "authority", "member", "teams"}
 
 
 @pytest.fixture(scope="session")

@@ -14,15 +14,10 @@ import numpy as np
 import pytest
 import tritonclient.grpc as triton
 from harness import Cluster, Member, request, run
-from harness.plant import IS_PLANT
 from tritonclient.utils import InferenceServerException
-
-pytestmark = pytest.mark.skipif(IS_PLANT, reason="it has a cluster of its own")
 
 TEAMS = ["shop", "lab", "line"]
 BODY = {"inputs": [{"name": name, "datatype": "FP32", "shape": [1], "data": [1]} for name in "ab"]}
-# How long a gateway keeps usage in memory only, and the time that a write may take.
-UNSAVED_S = 5 + 5
 
 
 def over_http(gateway, key, model):
@@ -237,16 +232,14 @@ def test_a_flood_rejects_no_request_of_a_high_priority_and_leaves_a_share_to_a_l
     assert {status for priority, status in statuses if priority == "high"} == {200}
 
 
-def test_a_killed_gateway_is_named_and_loses_only_its_last_seconds(teams):
-    def saved():
-        return (teams.gate.data_dir / "usage/current.json").read_bytes()
-
-    before, file = teams.usage(), saved()
-    assert teams.send("lab", teams.gate) == "OK"
-    teams.wait_until(lambda: saved() != file, UNSAVED_S)
+def test_a_crashed_gateway_is_named_and_keeps_what_it_had_saved_by_itself(teams):
+    key, saved = teams.key("guest"), teams.gate.data_dir / "usage"
+    teams.wait_until(lambda: teams.gate.fetch("/v2", headers={"X-Api-Key": key}))
+    assert over_http(teams.gate, key, "lab-add") == "OK"
+    teams.wait_until(lambda: any('"guest"' in it.read_text() for it in saved.glob("*.json")))
     teams.gate.kill()
     done = teams.press.run("usage", "--json")
     assert (done.returncode, json.loads(done.stdout)["missing"]) == (3, ["gate"])
     teams.wait_for(teams.gate.start())
-    teams.press.command("keys", "revoke", "lab")
-    assert teams.usage() - before == Counter(lab=1)
+    teams.press.command("keys", "revoke", "guest")
+    assert [row["requests"] for row in teams.press.command("usage", "--client", "guest")["rows"]] == [1]

@@ -133,16 +133,20 @@ async fn no_method_is_open_to_a_key_that_does_not_allow_it_however_it_comes() {
     let mut socket = Socket::open_with_key(&gate, &key).await;
     let call = |(at, (method, params)): (usize, &(&str, Value))| json!({"jsonrpc": "2.0", "method": method, "params": params, "id": at});
     let calls = calls();
-    // One by one, in one batch, and over a WebSocket.
+    // One by one, in batches, and over a WebSocket.
     let batch: Vec<_> = calls.iter().enumerate().map(call).collect();
     let header = [("X-Api-Key", key.as_str())];
-    let together = caller.post_with("/rpc", &header, json!(batch).to_string()).await.json();
+    let mut together = Vec::new();
+    for part in batch.chunks(32) {
+        let answers = caller.post_with("/rpc", &header, json!(part).to_string()).await.json();
+        together.extend_from_slice(answers.as_array().unwrap());
+    }
     for (at, (method, params)) in calls.iter().enumerate() {
         let is_open =
             ["health", "rpc.discover", "gateway.watch", "auth.whoami", "auth.logout"].contains(method);
         let alone = call((at, &(*method, params.clone())));
         let alone = caller.post_with("/rpc", &header, alone.to_string()).await.json();
-        let in_batch = together.as_array().unwrap().iter().find(|answer| answer["id"] == at).unwrap();
+        let in_batch = together.iter().find(|answer| answer["id"] == at).unwrap();
         let over_socket = socket.call(method, params).await;
         // Subscriptions need a persistent connection.
         let is_elsewhere = ["cluster.watch", "jobs.subscribe"].contains(method);
