@@ -148,7 +148,7 @@ def test_two_commands_replace_the_only_machine(tmp_path, nas, camera, commit):
         new.wait_for_models(["add", MODEL])
         assert new.address["node"] != old
         # 0.4.0 returns its records without these fields.
-        added = {"recipe_revision": None, "image_buffered": False}
+        added = {"recipe_revision": None, "image_buffered": False, "client": None}
         assert records(new, key) == {part: (added | record, image) for part, (record, image) in before.items()}
         new.wait_until(lambda: request(new.http, "GET", f"/v1/predictions/{job}").json().get("status") == "succeeded")
         new.wait_until(lambda: new.post("/v1/stations/eye/trigger", {}).json().get("result") == "NOK")

@@ -22,7 +22,13 @@ def triton_client(module, endpoint, **options):
         context.load_default_certs()
         options["ssl_context_factory"] = lambda: context
     client = module.InferenceServerClient(url, ssl=True, **options)
-    client.register_plugin(lambda request: request.headers.update(endpoint.headers))
+
+    def add_key(request):
+        # A request with two keys gets 401.
+        if "x-api-key" not in map(str.lower, request.headers):
+            request.headers.update(endpoint.headers)
+
+    client.register_plugin(add_key)
     return client
 
 
