@@ -23,11 +23,15 @@ pub enum AccessRole {
 }
 
 impl AccessRole {
-    /// The role that has exactly these methods.
+    /// The role that has exactly these methods. An operator or an engineer may lack `logs.read`.
     #[must_use]
     pub fn of(methods: &[String]) -> Option<Self> {
         let mut all = [Self::Client, Self::Viewer, Self::Operator, Self::Engineer].into_iter();
-        all.find(|role| BTreeSet::from_iter(&role.methods()) == BTreeSet::from_iter(methods))
+        all.find(|role| {
+            let mut own = role.methods();
+            own.retain(|method| methods.contains(method) || method != gateway_method::LOGS_READ);
+            BTreeSet::from_iter(&own) == BTreeSet::from_iter(methods)
+        })
     }
 
     /// The role's name on the command line and on the wire.
@@ -64,6 +68,7 @@ impl AccessRole {
                 gateway_method::RECORDS_CORRECT,
                 gateway_method::KEYS_MANAGE,
                 gateway_method::JOBS_ALL,
+                gateway_method::LOGS_READ,
             ],
         };
         let stations = (self == Self::Engineer).then_some(&gateway_method::STATIONS_MANAGE);

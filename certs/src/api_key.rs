@@ -23,7 +23,8 @@ pub const API_KEY_MARK: &str = "lsk_";
 const SECRET_TEXT_BYTES: usize = 43;
 
 /// The public id of an API key, written as 16 lower-case hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct ApiKeyId(pub [u8; 8]);
 
 /// An API key including its secret. The secret is omitted from `Debug` output and zeroised on drop.
@@ -108,6 +109,20 @@ impl fmt::Debug for WholeApiKey {
 impl fmt::Display for ApiKeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
+    }
+}
+
+impl From<ApiKeyId> for String {
+    fn from(id: ApiKeyId) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for ApiKeyId {
+    type Error = InvalidApiKeyId;
+
+    fn try_from(text: String) -> Result<Self, InvalidApiKeyId> {
+        text.parse()
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod api_keys;
 mod changes;
+mod clients;
 mod enrol;
 mod error;
 mod files;
@@ -41,6 +42,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use zeroize::Zeroizing;
 
+pub use clients::{Clients, KeyGrant, StatedCertificate, StatedKey};
 pub use error::{AuthorityError, CA_HELD, JoinRefusal, RenewRefusal};
 pub use kinds::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,

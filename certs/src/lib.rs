@@ -130,9 +130,10 @@ pub use api_key::{API_KEY_MARK, ApiKeyId, InvalidApiKey, InvalidApiKeyId, WholeA
 pub use audit::{AuditEvent, AuditLog, note_model};
 pub use authority::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
-    ApiKeyRow, ApiKeyState, Authority, AuthorityError, CA_HELD, Issued, IssuedRow, JoinCertificates,
-    JoinRefusal, KeyRotation, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject,
-    TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
+    ApiKeyRow, ApiKeyState, Authority, AuthorityError, CA_HELD, Clients, Issued, IssuedRow, JoinCertificates,
+    JoinRefusal, KeyGrant, KeyRotation, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation,
+    StatedCertificate, StatedKey, Subject, TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow,
+    TokenState, TransferError,
 };
 pub use clock::Clock;
 pub use credentials::Credentials;

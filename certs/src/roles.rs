@@ -50,6 +50,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::BUDGET_BORROW, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
     (MEMBER_RESOURCES, &[Node, Gateway, Admin]),
+    // A gateway calls it for an authorised caller.
+    (MEMBER_LOGS, &[Node, Gateway, Admin]),
     (MEMBER_LINKS, EVERYBODY),
     (MEMBER_HOLDINGS, EVERYBODY),
     (MEMBER_URL, &[Node, Gateway, Admin]),
@@ -96,6 +98,11 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::CERTS_WEB, &[Node, Gateway]),
     // This method sends the CA's key to the called member. No method returns that key.
     (CERTS_HOST, &[Admin]),
+    // No key has a right that an admin lacks or cannot get by a login.
+    (CLIENTS_EXPORT, &[Admin]),
+    (CLIENTS_APPLY, &[Admin]),
+    (APPLIED_GET, &[Admin]),
+    (APPLIED_PUT, &[Admin]),
     (CERTS_REPLACE, &[Node, Gateway]),
     (TRUST_MERGE, &[Node, Gateway]),
     (PATH_KEEP, &[Node, Gateway]),
@@ -122,6 +129,21 @@ pub const GATEWAYS_KNOWN: &str = "gateways.known";
 
 /// Makes the called member a CA host.
 pub const CERTS_HOST: &str = "certs.host";
+
+/// Returns the API keys with their hashes, and the policies of certificates. CA hosts serve it.
+pub const CLIENTS_EXPORT: &str = "clients.export";
+
+/// Gives API keys and certificates a stated form. CA hosts serve it.
+pub const CLIENTS_APPLY: &str = "clients.apply";
+
+/// Returns the called member's copy of what `lineside apply` last applied.
+pub const APPLIED_GET: &str = "applied.get";
+
+/// Replaces that copy by a newer one.
+pub const APPLIED_PUT: &str = "applied.put";
+
+/// Returns the recent lines of the called member's log.
+pub const MEMBER_LOGS: &str = "member.logs";
 
 /// Revokes the identity that the caller has replaced. CA hosts serve it.
 pub const CERTS_REPLACE: &str = "certs.replace";

@@ -65,6 +65,8 @@ enum Command {
     Requests(commands::requests::RequestsArgs),
     /// Show which client has used which model, and what is left of quotas
     Usage(commands::usage::UsageArgs),
+    /// Show the recent log of any member
+    Logs(commands::logs::LogsArgs),
     /// Measure the round-trip time to members
     Ping(commands::ping::PingArgs),
     /// List the stations, trigger one, or watch its PLC's signals
@@ -87,6 +89,12 @@ enum Command {
     /// Send work to a cordoned node again (alias: undrain)
     #[command(visible_alias = "undrain")]
     Uncordon(commands::drain::UncordonArgs),
+    /// Write the cluster's settings, models and clients into a folder, without secrets
+    Export(commands::folder::ExportArgs),
+    /// Show how the cluster differs from such a folder
+    Diff(commands::folder::DiffArgs),
+    /// Make the cluster what such a folder states
+    Apply(commands::folder::ApplyArgs),
     /// Back up this machine's member into a directory, or list and verify its backups
     Backup(commands::backup::BackupArgs),
     /// Replace a lost machine from its backup
@@ -161,7 +169,7 @@ const FOREIGN_COMMANDS: [(&[&str], &str); 10] = [
         "`lineside drain` shuts a member down gracefully; for a service: `systemctl stop lineside`",
     ),
     (&["restart"], "`systemctl restart lineside`; `systemctl reload lineside` reloads the settings"),
-    (&["logs", "log"], "`journalctl -u lineside` shows the service's log; otherwise it goes to stderr"),
+    (&["log"], "`lineside logs` shows a member's log"),
     (&["ps", "nodes", "ls", "list"], "`lineside members` lists the machines, `lineside models` the models"),
     (&["predict", "call", "request"], "`lineside infer` sends a request to a model"),
     (&["teach", "train"], "`lineside models teach` makes an anomaly model from images of good parts"),
@@ -232,6 +240,10 @@ impl Cli {
             Command::Config(command) => command.run(),
             Command::Requests(args) => args.run(),
             Command::Usage(args) => args.run(),
+            Command::Logs(args) => args.run(),
+            Command::Export(args) => args.run(),
+            Command::Diff(args) => args.run(),
+            Command::Apply(args) => args.run(),
             Command::Members(args) => args.run(),
             Command::Models(args) => args.run(),
             Command::Rollout(command) => command.run(),

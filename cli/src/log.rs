@@ -1,11 +1,15 @@
 //! Logging for all crates, to stderr: by default human-readable on a terminal, and JSON otherwise.
 
+mod buffer;
+
 use std::{
     io::{self, IsTerminal as _, Write},
-    sync::{Arc, OnceLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 use lineside_gateway::LogControl;
+use lineside_member::log_buffer::LogBuffer;
+use lineside_wire::logs::LogLevel;
 use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter, Registry, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
@@ -19,6 +23,14 @@ use crate::{
 /// The control of this process's log. It is global, like stderr.
 static LOG: OnceLock<Arc<Control>> = OnceLock::new();
 
+/// The lines for `lineside logs`. They are stored only if this process runs a member.
+pub(crate) static BUFFER: LazyLock<LogBuffer> = LazyLock::new(LogBuffer::default);
+
+/// Stores how a member's process ends.
+pub(crate) fn close(level: LogLevel, why: &str) {
+    BUFFER.close(level, &buffer::without_secrets(why));
+}
+
 /// Starts logging for this process. A second call changes nothing.
 pub(crate) fn start(log: &Log) {
     // The level was checked with the rest of the configuration.
@@ -31,7 +43,7 @@ pub(crate) fn start(log: &Log) {
         LogFormat::Json => false,
     };
     let lines = tracing_subscriber::fmt::layer().with_writer(|| Lossy(io::stderr()));
-    let all = tracing_subscriber::registry().with(filter);
+    let all = tracing_subscriber::registry().with(filter).with(buffer::BufferLayer(BUFFER.clone()));
     let started = if human {
         all.with(lines.with_ansi(output::colours(terminal)).with_target(false)).try_init()
     } else {

@@ -222,6 +222,11 @@ impl<'a> Exchange<'a> {
             {
                 stations.before_virtual_ip_check().await;
             }
+            if operation.endpoint == Endpoint::Metrics
+                && let Some(management) = shard.cluster.management()
+            {
+                Box::pin(shard.services.machines.refresh(management)).await;
+            }
             return Ok(serve_exempt(shard, operation, head, &self.state.id));
         }
         let config = shared.config();
@@ -461,6 +466,7 @@ fn serve_exempt(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderV
                 crate::upstream_report::UpstreamReport::of(&shard.shared.routing, &*shard.cluster),
             );
             metrics::register_links(&mut others, &shard.cluster.links(), &members.members);
+            shard.services.machines.register(&mut others, &members.members);
             shard.shared.register_key_requests(&mut others);
             metrics::register_bodies(&mut others, shard.shared.bodies.taken());
             let lost_lines = ConstCounter::new(shard.shared.access_log.lost_lines());

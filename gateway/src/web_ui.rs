@@ -30,7 +30,7 @@ const MODULES: &str = "<!-- modules -->";
 const TRANSLATIONS: [&str; 2] = ["de.js", "zh.js"];
 
 /// The name prefixes of the modules that are fetched only when their view is opened.
-const ON_DEMAND: [&str; 4] = ["setup", "keys", "requests", "usage"];
+const ON_DEMAND: [&str; 5] = ["setup", "keys", "requests", "usage", "logs"];
 
 /// Makes the UI warn that its timings come from an unoptimised binary.
 const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
@@ -42,7 +42,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 68] = files![
+const FILES: [(&str, &str, &[u8]); 69] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -92,6 +92,7 @@ const FILES: [(&str, &str, &[u8]); 68] = files![
     "login.js": SCRIPT,
     "keys.js": SCRIPT,
     "usage.js": SCRIPT,
+    "logs.js": SCRIPT,
     "upload.js": SCRIPT,
     "versions.js": SCRIPT,
     "dependents.js": SCRIPT,
@@ -266,7 +267,8 @@ mod tests {
             })
             .collect();
         let first = imported_by("main.js");
-        let on_demand = ["setup.js", "keys.js", "requests.js", "usage.js"].map(imported_by).concat();
+        let on_demand =
+            ["setup.js", "keys.js", "requests.js", "usage.js", "logs.js"].map(imported_by).concat();
         let (translations, mut common): (Vec<_>, Vec<_>) =
             FILES.iter().zip(sizes).partition(|((name, ..), _)| TRANSLATIONS.contains(name));
         common.retain(|((name, media, _), _)| *media != SCRIPT || first.contains(name));

@@ -141,6 +141,7 @@ const en = {
   recordsMissing: "Records are missing",
   diskLow: (/** @type {string} */ name) => `${name}: disk space is low`,
   retentionCut: (/** @type {string} */ name) => `${name}: the disk is too small for its records`,
+  nearCapacity: (/** @type {string} */ name) => `${name} is near its capacity`,
   quotaLow: "A quota is nearly or fully used",
   keyExpiry: "An API key expires or has expired",
   noLosses: "Nothing depends on this machine alone.",
@@ -400,6 +401,18 @@ const en = {
   conversation: "Conversation",
   newConversation: "New conversation",
   exampleQuestion: "Why do bearings wear?",
+
+  // Logs.
+  log: "Log",
+  logShow: "Show",
+  logOf: (/** @type {string} */ name) => `Log of ${name}`,
+  logNeedsLogin: "Log in as an operator to read a machine's log.",
+  logNewest: (/** @type {number} */ count) => `The newest ${count} lines. New ones appear at the top.`,
+  logEmpty: "No line has this level.",
+  logTime: "Time",
+  logLevel: "Level",
+  logMessage: "Message",
+  logLevels: byName({ trace: "All", warn: "Warnings", error: "Errors" }),
 
   // Usage.
   usage: "Usage",

@@ -181,6 +181,7 @@ export function heading(diagnostic, t) {
   if (member && about === "retention") return t.retentionCut(member);
   if (about === "api_keys") return t.keyExpiry;
   if (about === "quotas") return t.quotaLow;
+  if (model && about === "capacity") return t.nearCapacity(model);
   if (about === "brokers") return t.brokerTrouble;
   if (about === "webhooks") return t.webhookTrouble;
   const name = model ?? member;

@@ -70,6 +70,7 @@ function machine(row) {
         [t.version, member.software],
         member.certificate_expires > 0 && [t.certificate, t.ends(words.until(member.certificate_expires * 1000))],
         [t.address, row.address],
+        may("logs.read") && isPresent(row) && [t.log, h("a", { href: `#logs/${node}`, "aria-label": t.logOf(row.name) }, t.logShow)],
       ),
     (isHere || member?.authority) &&
       h("p", { class: "small" }, [isHere && t.thisGateway, member?.authority && t.hasAuthority].filter(Boolean).join(", ")),

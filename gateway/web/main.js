@@ -32,6 +32,7 @@ const VIEWS = {
   usage: { title: t.usage, view: onDemand(t.usage, () => import("./usage.js")), isListed: () => may("requests.get") || may("infer") },
   jobs: { title: t.jobs, view: jobs.view, isListed: jobs.exist },
   machines: { title: t.machines, view: machines.view },
+  logs: { title: t.log, view: onDemand(t.log, () => import("./logs.js")), isListed: () => false },
   upstreams: { title: t.upstreams, view: upstreams.view, isListed: upstreams.exist },
   keys: { title: t.keys, view: onDemand(t.keys, () => import("./keys.js")), isListed: () => may("keys.manage") },
 };
@@ -85,7 +86,7 @@ function draw() {
     !isWall && h("a", { key: "skip", class: "skip", href: "#content", onclick: toContent }, t.skip),
     // Read aloud when it changes: the numbers beside it would never be silent.
     h("p", { key: "told", class: "unseen", role: "status" }, worst?.short ?? worst?.what ?? (news.at ? t.allWell : t.connecting)),
-    !isWall && h("header", { key: "header" }, ...top(name === "setup" ? "stations" : name)),
+    !isWall && h("header", { key: "header" }, ...top(name === "setup" ? "stations" : name === "logs" ? "machines" : name)),
     // The overview says it itself.
     link.lost > 0 && !["overview", WALL].includes(name) && h("p", { key: "lost", class: "lost", role: "alert" }, shape("bad"), " ", worst.what, overview.otherGateways()),
     logoutFailure(),

@@ -7,6 +7,7 @@
 //! folders, brokers ────► brokers ───────┤
 //! clock, secret files ► machine ────────┤
 //! file systems ────────► disks ─────────┤
+//! sessions' time ──────► saturation ────┤
 //! keys, certificates ──► expiry ────────┤
 //! paths ───────────────► network ───────┤
 //! upstreams and routes ► upstreams ─────┤
@@ -22,6 +23,7 @@ mod network;
 mod other_cluster;
 mod quotas;
 mod rejections;
+mod saturation;
 mod survey;
 mod upstreams;
 mod versions;
@@ -52,6 +54,7 @@ use crate::config::{Config, Settings};
 use links::SlowLinks;
 use network::{Indirect, Unreachable};
 use rejections::Rejections;
+use saturation::Saturation;
 use survey::Survey;
 use versions::Differences;
 use waiting_jobs::WaitingJobs;
@@ -68,7 +71,7 @@ const UPSTREAMS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between machine checks, which read files.
 const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval between the checks of free space and of expiry times.
+/// Interval between the checks of free space, of busy sessions and of expiry times.
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a gateway may take to meet a CA host and get its first HTTPS certificate.
@@ -83,6 +86,7 @@ pub(crate) struct HealthMonitor {
     pub(crate) credentials: Credentials,
     pub(crate) ca: CaHandle,
     pub(crate) gateway: Option<Arc<Services>>,
+    pub(crate) node: Option<lineside_node::Node>,
     pub(crate) service: Arc<MemberService>,
     pub(crate) settings: watch::Receiver<Arc<Config>>,
 }
@@ -98,6 +102,7 @@ impl HealthMonitor {
             self.check_quality(),
             self.check_machine(),
             self.check_disks(),
+            self.check_saturation(),
             self.check_expiry(),
             self.check_other_clusters()
         );
@@ -252,6 +257,20 @@ impl HealthMonitor {
                 }
                 self.publish(subject::DISK, found.iter().filter_map(disks::Disk::diagnostic).collect());
             }
+            sleep(CAPACITY_INTERVAL).await;
+        }
+    }
+
+    async fn check_saturation(&self) {
+        let Some(node) = &self.node else { return };
+        let mut saturation = Saturation::default();
+        loop {
+            let own = self.local.state();
+            let (busy, warnings) =
+                saturation.check(node.usage(), (&own.models, node.load().slots), Instant::now());
+            self.service.resources.set_busy(busy);
+            self.publish(subject::CAPACITY, warnings);
+            drop(own);
             sleep(CAPACITY_INTERVAL).await;
         }
     }

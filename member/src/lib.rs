@@ -64,6 +64,7 @@ use self::{
 pub use lineside_member_config as config;
 pub use lineside_member_control::{
     authority::{
+        clients::{ApplyClients, ClientsApplied},
         hosts::HostAdded,
         https_certificate::GatewayUrl,
         restore::{OldIdentity, ReplaceOptions, Replaced},
@@ -75,6 +76,8 @@ pub use lineside_member_control::{
     cordon::DrainSignal,
     data_dir::{is_in_use, state_directory},
     error::{FailureKind, MemberError, reasons},
+    last_applied::AppliedCounter,
+    log_buffer,
     models::{
         Inheritance, KnownBadOrder, Push, PushError, await_withdrawal, check_rollback,
         inherited_signature_path, lacks_version, on_thread, push_targets, signature_path, signed_contents,

@@ -141,8 +141,9 @@ pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::settings::Precision;
 pub use lineside_node_repository::{
     ClusterModels, LoadError, LocalVersion, PipelineNeeds, RejectedEntry, Replica, RepositoryVersion,
-    VersionFiles, VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts,
-    load_check::LoadCheck, open_files::OpenFiles, place_of, received_path, received_steps,
+    StatedRepository, StatedVersion, VersionFiles, VersionId, WithheldVersion, digest::Sha256,
+    folder_of_graph, gguf::GgufFacts, load_check::LoadCheck, open_files::OpenFiles, place_of, received_path,
+    received_steps,
 };
 pub use lineside_node_runtime::{
     backend::ExecutionOverride,
@@ -190,6 +191,14 @@ pub fn version_placement(
     version: lineside_wire::ModelVersion,
 ) -> Option<(u16, String)> {
     RepositoryVersion::placement(repository, &VersionId { name, version }, schema())
+}
+
+/// Lists a repository that states all models of a cluster: see [`StatedRepository::read`].
+///
+/// # Errors
+/// It cannot be read, or has an entry that is no model.
+pub fn stated_repository(repository: &Path) -> Result<StatedRepository, LoadError> {
+    StatedRepository::read(repository, schema())
 }
 
 /// Lists the versions in a repository, by name and number.

@@ -197,10 +197,22 @@ impl Draft<'_> {
 
     pub(super) fn set_holder_policy(
         &mut self,
-        (node, name): (NodeId, String),
+        holder: (NodeId, String),
         policy: &ClientPolicy,
         by: &str,
     ) -> Result<(), AuthorityError> {
+        let line = self.revise_holder(holder, policy)?;
+        let trust = Some(self.publish()?);
+        self.lines.push(Line { trust, from: Some(by.to_owned()), ..line });
+        Ok(())
+    }
+
+    /// Sets the policy of a certificate's holder in the registry, and returns the line for the audit log.
+    pub(super) fn revise_holder(
+        &mut self,
+        (node, name): (NodeId, String),
+        policy: &ClientPolicy,
+    ) -> Result<Line, AuthorityError> {
         check_holder_policy(policy)?;
         self.check_current()?;
         if self.registry.is_node_revoked(node) {
@@ -216,16 +228,8 @@ impl Draft<'_> {
         }
         let before = self.registry.set_holder_policy((node, name.clone()), policy.clone(), self.now);
         self.registry.check_key_room().map_err(|_| AuthorityError::TooManyKeys)?;
-        let trust = Some(self.publish()?);
-        self.lines.push(Line {
-            node: Some(node),
-            name: Some(name),
-            reason: Some(before.difference(policy)),
-            trust,
-            from: Some(by.to_owned()),
-            ..Line::new(Event::PolicyUpdated)
-        });
-        Ok(())
+        let reason = Some(before.difference(policy));
+        Ok(Line { node: Some(node), name: Some(name), reason, ..Line::new(Event::PolicyUpdated) })
     }
 
     pub(super) fn revoke_key(
@@ -255,7 +259,7 @@ pub(super) fn check_holder_policy(policy: &ClientPolicy) -> Result<(), Authority
 }
 
 /// Validates a policy whose methods must be among those `available`.
-fn check_policy(policy: &ClientPolicy, available: &[&str]) -> Result<(), String> {
+pub(super) fn check_policy(policy: &ClientPolicy, available: &[&str]) -> Result<(), String> {
     let methods = &policy.methods.patterns;
     // Members reject a trust list in which a key has more entries, whatever they mean.
     let methods_max = API_KEY_PATTERNS_MAX - usize::from(policy.methods.local_only);
@@ -290,7 +294,7 @@ fn check_policy(policy: &ClientPolicy, available: &[&str]) -> Result<(), String>
     }
 }
 
-fn check_lifetime(lifetime: Option<Duration>) -> Result<(), String> {
+pub(super) fn check_lifetime(lifetime: Option<Duration>) -> Result<(), String> {
     if lifetime.is_some_and(|time| time < Duration::from_secs(1) || time > API_KEY_LIFETIME_MAX) {
         let days = API_KEY_LIFETIME_MAX.as_secs() / 86_400;
         return Err(format!("its lifetime must be 1 s to {days} days, or unlimited"));

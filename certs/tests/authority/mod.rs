@@ -1,5 +1,6 @@
 //! Tests of the CA's operations, and of the requests that it rejects.
 
+mod clients;
 mod disk;
 mod expired;
 mod hosts;

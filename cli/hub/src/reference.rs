@@ -23,6 +23,14 @@ pub struct Reference {
     pub(crate) variant: Option<String>,
 }
 
+impl Reference {
+    /// Whether it names a commit, whose files never change.
+    #[must_use]
+    pub fn is_pinned(&self) -> bool {
+        self.revision.len() == 40 && self.revision.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+}
+
 impl FromStr for Reference {
     type Err = String;
 

@@ -1,7 +1,7 @@
 //! The examples in the help of the main commands. `infer`, `run` and `jobs` have their own, with quotes and comments.
 
 /// Each example appears in the help of its command, and of that command's parents.
-const EXAMPLES: [&str; 27] = [
+const EXAMPLES: [&str; 31] = [
     "up --models ./models",
     "node --models ./models --seed 10.0.0.5",
     "gateway --http 0.0.0.0:8080",
@@ -14,6 +14,10 @@ const EXAMPLES: [&str; 27] = [
     "status --json",
     "members rm edge-2",
     "requests --kind retried,failed --since 15m",
+    "logs edge-2 --since 1h --level warn",
+    "export plant/",
+    "diff plant/ --prune",
+    "apply plant/ --prune",
     "stations trigger press-1 --part 4711",
     "stations restore press-1",
     "stations watch press-1",

@@ -66,10 +66,14 @@ impl ConnectArgs {
         &self.settings
     }
 
+    /// Whether no flag names an identity or an address.
+    pub(super) const fn is_local(&self) -> bool {
+        self.identity.is_none() && self.cert.is_none() && self.connect.is_empty()
+    }
+
     /// Returns the data directory, if the command is for a local member that runs with an expired certificate.
     pub(super) fn expired_here(&self) -> Option<PathBuf> {
-        let is_local = self.identity.is_none() && self.cert.is_none() && self.connect.is_empty();
-        let config = self.settings.clone().load(Vec::new()).ok().filter(|_| is_local)?.config;
+        let config = self.settings.clone().load(Vec::new()).ok().filter(|_| self.is_local())?.config;
         let identity = IdentityLocation::named(None, None, None, &config).load().ok()?;
         let validity = identity.check_validity(Clock::kept_in(&state_directory(&config)).now());
         (matches!(validity, Err(IdentityError::Expired { .. })) && running_here(&config).is_ok())

@@ -1,5 +1,6 @@
-//! `lineside keys create | list | update | rotate | revoke`: API keys, for HTTP clients without a certificate.
+//! `lineside keys create | generate | list | update | rotate | revoke`: API keys, for HTTP clients without a certificate.
 
+mod generate;
 mod rotate;
 mod update;
 
@@ -36,6 +37,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(crate) enum KeysCommand {
     /// Create an API key and print it once; only its hash is stored
     Create(CreateArgs),
+    /// Generate an API key and print it once; its hash goes into a folder for `lineside apply`
+    Generate(generate::GenerateArgs),
     /// List the API keys and their permissions
     List(ListArgs),
     /// Change an API key's rights and limits; its secret stays, and all gateways follow within seconds
@@ -54,6 +57,15 @@ pub(crate) enum KeysCommand {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
+    #[command(flatten)]
+    order: OrderArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// The flags that describe a new key.
+#[derive(Debug, Args)]
+struct OrderArgs {
     /// The key's name, such as the machine or program that uses it
     #[arg(long)]
     name: String,
@@ -66,8 +78,15 @@ pub(crate) struct CreateArgs {
     /// When it expires: 12h, 90d or never [default: 365d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires: Option<Lifetime>,
-    #[command(flatten)]
-    format: FormatArgs,
+}
+
+impl OrderArgs {
+    fn order(self, what: &str) -> Result<ApiKeyOrder, Failure> {
+        let methods = self.role.unwrap_or_default().methods().into();
+        let policy = self.policy.apply(ClientPolicy { methods, ..ClientPolicy::default() }, what)?;
+        let lifetime = self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0;
+        Ok(ApiKeyOrder { name: self.name, policy, lifetime })
+    }
 }
 
 /// A key's lifetime. `None` means until it is revoked.
@@ -98,6 +117,7 @@ impl KeysCommand {
     pub(crate) fn run(self) -> Outcome {
         match self {
             Self::Create(args) => args.run(),
+            Self::Generate(args) => args.run(),
             Self::List(args) => args.run(),
             Self::Update(WithFormat { args, format }) => args.run(format.output),
             Self::Rotate(WithFormat { args, format }) => args.run(format.output),
@@ -163,16 +183,11 @@ impl CreateArgs {
 
     fn create(self) -> Result<(NewKey, LocalAuthority), Failure> {
         let what = "cannot create an API key";
-        let of_role = ClientPolicy {
-            methods: self.role.unwrap_or_default().methods().into(),
-            ..ClientPolicy::default()
-        };
-        let lifetime = self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0;
-        let order = ApiKeyOrder { name: self.name, policy: self.policy.apply(of_role, what)?, lifetime };
+        let order = self.order.order(what)?;
         let ca = self.ca.open(what)?;
         let key = ca.authority.create_key(&super::connect::local_user(), &order, ca.now);
         let key = key.map_err(|error| unusable_authority(what, &error))?;
-        let expires = lifetime.map(|lifetime| seconds(ca.now + lifetime));
+        let expires = order.lifetime.map(|lifetime| seconds(ca.now + lifetime));
         Ok((NewKey { key, name: order.name, policy: order.policy, expires }, ca))
     }
 }
@@ -420,18 +435,21 @@ mod tests {
     fn create_args(machine: &TestMachine, name: &str) -> CreateArgs {
         CreateArgs {
             ca: machine.ca(),
-            name: name.to_owned(),
-            policy: PolicyArgs::default(),
-            role: None,
-            expires: None,
+            order: OrderArgs {
+                name: name.to_owned(),
+                policy: PolicyArgs::default(),
+                role: None,
+                expires: None,
+            },
             format: FormatArgs { output: Format::Table },
         }
     }
 
-    fn with_flags(args: CreateArgs, flags: &[&str]) -> CreateArgs {
+    fn with_flags(mut args: CreateArgs, flags: &[&str]) -> CreateArgs {
         let matches =
             PolicyArgs::augment_args(clap::Command::new("").no_binary_name(true)).get_matches_from(flags);
-        CreateArgs { policy: clap::FromArgMatches::from_arg_matches(&matches).unwrap(), ..args }
+        args.order.policy = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
+        args
     }
 
     #[test]
@@ -458,10 +476,8 @@ mod tests {
         );
         assert!(!rows[0].describe().to_string().contains("hash"));
 
-        let never = CreateArgs {
-            expires: Some(Lifetime(None)),
-            ..with_flags(create_args(&machine, "weld"), &["--model", "defect*"])
-        };
+        let mut never = with_flags(create_args(&machine, "weld"), &["--model", "defect*"]);
+        never.order.expires = Some(Lifetime(None));
         let (never, ca) = never.create().unwrap();
         let message = never.instructions(seconds(ca.now), "");
         assert!(message.contains("models defect*, until it is revoked"), "{message}");

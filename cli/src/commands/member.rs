@@ -13,6 +13,7 @@ use clap::Args;
 use lineside_certs::Token;
 use lineside_disk::secret::{self, SecretError};
 use lineside_gateway::LogControl;
+use lineside_wire::{display::one_line, logs::LogLevel};
 
 use crate::{
     config::{Beginning, Config, ConfigSource, Flag},
@@ -177,6 +178,12 @@ impl MemberArgs {
             Beginning::Usual
         });
         let outcome = start(config_source, roles, (self.exit_with_parent, no_init, join), beginning);
+        match &outcome {
+            Ok(Shutdown::Graceful) => log::close(LogLevel::Info, "it has shut down"),
+            Ok(Shutdown::Forced) => log::close(LogLevel::Warn, "it was stopped before its work had ended"),
+            Ok(Shutdown::Restart) => log::close(LogLevel::Info, "it restarts with new settings"),
+            Err(failure) => log::close(LogLevel::Error, &one_line(failure.text().trim())),
+        }
         match outcome {
             Ok(Shutdown::Graceful) => Ok(Exit::Ok),
             Ok(Shutdown::Forced) => Ok(Exit::Failure),
@@ -223,6 +230,7 @@ fn start(
         config_source,
         systemd: Arc::new(SystemdNotifier::from_environment()),
         log: log::control().map(|control| control as Arc<dyn LogControl>),
+        log_buffer: log::BUFFER.clone(),
         on_started: Some(banner_callback(loaded.config.clone())),
         ..RunOptions::default()
     };

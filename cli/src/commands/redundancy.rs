@@ -65,12 +65,11 @@ fn losses_of_absent(config: &Config, rows: &[MemberRow], row: &MemberRow) -> Mac
     let mut last = MemberRow { state: Standing::Alive.as_str().to_owned(), ..row.clone() };
     if let Some(member) = &mut last.member {
         member.draining = false;
-        // One that waits for its first request stays so.
-        member
-            .models
-            .iter_mut()
-            .filter(|model| !model.takes_requests())
-            .for_each(|model| model.state = ModelState::Ready);
+        // Nothing is loaded there any more, so any other replica is as good, also one that loads on demand.
+        for model in &mut member.models {
+            model.state = ModelState::Unavailable;
+            model.engine.get_or_insert_default().on_demand = true;
+        }
     }
     // A replacement with the same name has taken over its stations.
     let is_replaced = rows

@@ -39,6 +39,7 @@ const URGENT: &[&str] = &[
     subject::JOB_STORE,
     subject::API_KEYS,
     subject::QUOTAS,
+    subject::CAPACITY,
     subject::HTTPS_CERTIFICATE,
     subject::CA_CERTIFICATE,
     lineside_wire::problem::COPIES,

@@ -143,7 +143,7 @@ fn as_csv(report: &UsageReport) -> String {
 }
 
 /// Parses a time before now, a date or a time, into seconds since 1970.
-fn moment(text: &str) -> Result<u64, &'static str> {
+pub(super) fn moment(text: &str) -> Result<u64, &'static str> {
     let ago = duration::parse(text).map(|ago| time::unix_seconds(wall_clock()).saturating_sub(ago.as_secs()));
     let at = || time::parse(text).or_else(|| time::parse(&format!("{text}T00:00:00Z"))).map(|ms| ms / 1000);
     ago.or_else(at)

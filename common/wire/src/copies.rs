@@ -315,6 +315,9 @@ pub struct OfferParams {
     /// Whether the validation allows a version that passes known bad parts.
     #[serde(default, skip_serializing_if = "is_false")]
     pub accept: bool,
+    /// Whether the member only checks the version, and then discards it.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub dry_run: bool,
 }
 
 /// The result of `models.offer`.

@@ -27,3 +27,5 @@ pub const KEYS_MANAGE: &str = "keys.manage";
 pub const JOBS_ALL: &str = "jobs.all";
 /// The API key permission to add, change and remove stations, test cameras, and teach.
 pub const STATIONS_MANAGE: &str = "stations.manage";
+/// Returns the recent lines of a member's log. Also the API key permission to do so.
+pub const LOGS_READ: &str = "logs.read";

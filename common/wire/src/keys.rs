@@ -26,7 +26,7 @@ pub const API_KEY_PATTERN_BYTES_MAX: usize = 128;
 /// Methods that a key must list explicitly, because no `*` matches them.
 ///
 /// So a key with full access to models, or one that predates these methods, can neither drain a machine nor enrol one.
-pub const NAMED_METHODS: [&str; 12] = [
+pub const NAMED_METHODS: [&str; 13] = [
     method::MEMBER_CORDON,
     method::MEMBER_UNDRAIN,
     method::MEMBER_DRAIN,
@@ -39,6 +39,7 @@ pub const NAMED_METHODS: [&str; 12] = [
     gateway_method::KEYS_MANAGE,
     gateway_method::JOBS_ALL,
     gateway_method::STATIONS_MANAGE,
+    gateway_method::LOGS_READ,
 ];
 
 /// The API key permission to push models over HTTP. It is not a callable method.

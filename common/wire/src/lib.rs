@@ -42,6 +42,7 @@ mod jobs;
 mod key_limit;
 mod keys;
 mod lists;
+pub mod logs;
 mod membership;
 mod message;
 pub mod method;

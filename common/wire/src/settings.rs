@@ -57,6 +57,9 @@ pub struct SettingsResult {
     /// Validation errors on this member. If there are any, nothing was changed.
     #[serde(default)]
     pub mistakes: Vec<String>,
+    /// The files that this member lacks for the cameras of its new or changed stations.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_files: Vec<String>,
     /// The result of `list`, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revisions: Vec<SettingsRevision>,
@@ -114,10 +117,16 @@ impl SettingsRevision {
     /// Whether the revision is for a member with these labels.
     #[must_use]
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        let Some(to) = self.header.to.as_deref() else { return true };
-        let (name, value) = to.split_once('=').map_or((to, None), |(name, value)| (name, Some(value)));
-        labels.get(name.trim()).is_some_and(|own| value.is_none_or(|value| own == value.trim()))
+        is_selected(self.header.to.as_deref(), labels)
     }
+}
+
+/// Whether a member with these labels is among those of the selector `to`: `line=4`, `line` with any value, or all.
+#[must_use]
+pub fn is_selected(to: Option<&str>, labels: &BTreeMap<String, String>) -> bool {
+    let Some(to) = to else { return true };
+    let (name, value) = to.split_once('=').map_or((to, None), |(name, value)| (name, Some(value)));
+    labels.get(name.trim()).is_some_and(|own| value.is_none_or(|value| own == value.trim()))
 }
 
 /// A member's summary of its pushed settings, part of its [`MemberState`](crate::MemberState).

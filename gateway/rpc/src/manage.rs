@@ -21,7 +21,7 @@ pub(crate) async fn list_gateways(Request { shard, .. }: Request<'_>, _: NoParam
     Ok(json!({"gateways": addresses, "body_bytes_max": shard.shared.config().body_bytes_max}))
 }
 
-fn management(shard: &Shard) -> Result<&dyn Management, Fault> {
+pub(crate) fn management(shard: &Shard) -> Result<&dyn Management, Fault> {
     let text = "this gateway manages neither keys nor model versions";
     shard.cluster.management().ok_or_else(|| Fault::new(FaultCode::Unreachable, text))
 }

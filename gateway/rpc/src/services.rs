@@ -9,6 +9,7 @@ use lineside_gateway_core::{
     admission::auth::Caller,
     cluster::Cluster,
     gateway::{Gateway, shared::Shared},
+    telemetry::metrics::Machines,
 };
 use lineside_gateway_jobs::{JobService, Jobs};
 use tokio_util::sync::CancellationToken;
@@ -30,6 +31,7 @@ pub struct Services {
     records: OnceLock<Weak<dyn RecordBackend>>,
     commissioning: OnceLock<Weak<dyn Commissioning>>,
     pub feed: Feed,
+    pub machines: Machines,
 }
 
 impl Services {
@@ -43,6 +45,7 @@ impl Services {
             records: OnceLock::new(),
             commissioning: OnceLock::new(),
             feed: Feed::default(),
+            machines: Machines::default(),
         })
     }
 

@@ -54,6 +54,7 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("stations.switch", json!({"station": "press", "to": "weld"})),
         ("requests.list", json!({})),
         ("usage.query", json!({"step": "hour"})),
+        ("logs.read", json!({"node": PRESS, "level": "warn", "tail": 5})),
         ("requests.get", json!({"id": PICTURE})),
         ("member.cordon", json!({"node": PRESS})),
         ("member.undrain", json!({"node": PRESS})),

@@ -11,7 +11,9 @@ use lineside_gateway::{
 };
 use lineside_gateway_rpc::records::{RecordBackend, Request};
 use lineside_wire::{
-    ClientPolicy, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult, wall_clock,
+    ClientPolicy, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult,
+    logs::{LogLine, LogPage, LogQuery},
+    wall_clock,
 };
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -40,6 +42,12 @@ impl FakeBackend {
 impl Management for FakeBackend {
     fn has_authority(&self) -> bool {
         true
+    }
+
+    fn logs(&self, _: lineside_wire::NodeId, query: LogQuery, _: Instant) -> BackendFuture<'_, LogPage> {
+        let line =
+            query.level.map(|level| LogLine { cursor: 7, at_ms: 1, level, message: "started".to_owned() });
+        Box::pin(async { Ok(LogPage { lines: Vec::from_iter(line), cursor: 7, more: false }) })
     }
 
     fn is_authority_locked(&self) -> BoxFuture<'_, bool> {

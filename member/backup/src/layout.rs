@@ -89,6 +89,7 @@ const RULES: &[(&str, Rule)] = &[
     // Replicas of the jobs that the gateways have in their own stores.
     ("jobs/engine/", Rule::Recreatable),
     ("state", Rule::Alone),
+    ("state/applied.json", Rule::Alone),
     ("state/audit.jsonl*", Rule::Alone),
     ("state/clock", Rule::Alone),
     // Its absence would switch model sharing on.
@@ -120,6 +121,7 @@ const RULES: &[(&str, Rule)] = &[
     ("state/runs", Rule::Recreatable),
     ("state/*.damaged", Rule::Recreatable),
     ("cache/", Rule::Recreatable),
+    ("log/", Rule::Recreatable),
     ("request/", Rule::Recreatable),
     ("run/", Rule::Recreatable),
     ("web/", Rule::Recreatable),

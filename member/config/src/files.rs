@@ -41,6 +41,23 @@ impl Settings {
 }
 
 impl Settings {
+    /// Lists the files that an entry of the pushed settings names, as it spells them.
+    pub fn files_of(entry: &str, value: &toml::Value) -> Vec<String> {
+        fn keys<T: Table>(section: &str) -> impl Iterator<Item = &'static str> {
+            let all = T::KEYS
+                .iter()
+                .filter(move |key| T::SECTION == section && key.allowed.starts_with(FILE_KEY_PREFIX));
+            all.map(|key| key.name)
+        }
+        let section = entry.split('.').next().unwrap_or_default();
+        let in_table = keys::<lineside_brokers::BrokerConfig>(section)
+            .chain(keys::<lineside_gateway::upstream::config::UpstreamConfig>(section))
+            .chain(keys::<lineside_station::StationConfig>(section));
+        let is_file = KEYS.iter().any(|key| key.allowed.starts_with(FILE_KEY_PREFIX) && key.path() == entry);
+        let values = in_table.filter_map(|key| value.get(key)).chain(is_file.then_some(value));
+        values.filter_map(toml::Value::as_str).filter(|file| *file != "none").map(str::to_owned).collect()
+    }
+
     /// Lists the pushed files that are outside the allowed directories or missing on a gateway.
     ///
     /// The `stored` files are exempt while their destination is unchanged, so that stored settings keep working, and a

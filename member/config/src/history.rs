@@ -73,7 +73,7 @@ fn is_array(section: &str) -> bool {
     SECTIONS.iter().any(|(name, _)| *name == section)
 }
 
-fn removal(key: &str) -> Option<Value> {
+pub(crate) fn removal(key: &str) -> Option<Value> {
     let (section, name) = key.split_once('.').filter(|(section, _)| is_array(section))?;
     Some(
         Table::from_iter([(id_key(section).to_owned(), name.into()), (REMOVE.to_owned(), true.into())])
@@ -82,15 +82,18 @@ fn removal(key: &str) -> Option<Value> {
 }
 
 /// The inverse of [`entries`].
-fn text_of(entries: BTreeMap<&str, Value>) -> String {
+pub(crate) fn text_of(entries: BTreeMap<&str, Value>) -> String {
     let mut all = Table::new();
     for (key, value) in entries {
-        let Some((section, name)) = key.split_once('.') else { continue };
+        let Some((section, name)) = key.split_once('.') else {
+            all.insert(key.to_owned(), value);
+            continue;
+        };
         let empty = if is_array(section) { Value::Array(Vec::new()) } else { Table::new().into() };
         match all.entry(section).or_insert(empty) {
             Value::Array(tables) => tables.push(value),
             Value::Table(keys) => drop(keys.insert(name.to_owned(), value)),
-            _ => unreachable!("it is one of the two"),
+            _ => unreachable!("a section has keys, tables or an empty array"),
         }
     }
     all.to_string()

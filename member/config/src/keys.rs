@@ -115,7 +115,7 @@ const BACKUP_INTERVAL_RANGE: RangeInclusive<Duration> =
 const RUN_MEMORY_MIN: u64 = 64 << 20;
 
 /// The placeholder that is shown for a secret. No secret setting accepts it as a value.
-const HIDDEN: &str = "(hidden)";
+pub(super) const HIDDEN: &str = "(hidden)";
 
 pub(super) struct Key {
     /// The key's section in the file.

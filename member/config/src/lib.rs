@@ -19,6 +19,7 @@ mod error;
 mod files;
 pub mod history;
 mod keys;
+pub mod layers;
 mod load;
 pub mod merge;
 mod migrate;

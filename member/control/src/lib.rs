@@ -8,6 +8,8 @@
 //! | [`pushed_settings`] | Revisions of the settings |
 //! | [`replication`] | The servers that keep replicas of jobs |
 //! | [`cordon`] | Cordon and drain |
+//! | [`last_applied`] | What `lineside apply` last applied |
+//! | [`log_buffer`] | The lines for `lineside logs` |
 //!
 //! **Invariant:** a request reads only snapshots here, so this crate is optimised for size.
 //!
@@ -26,6 +28,8 @@ pub mod cluster;
 pub mod cordon;
 pub mod data_dir;
 pub mod error;
+pub mod last_applied;
+pub mod log_buffer;
 pub mod models;
 pub mod pushed_settings;
 pub mod reload_signal;

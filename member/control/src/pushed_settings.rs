@@ -268,8 +268,9 @@ fn compare(source: &ConfigSource, started: &Settings, has_gateway: bool, text: &
         // Check only changed upstreams, so that a file that went missing later does not block unrelated pushes.
         mistakes.extend(new.missing_upstream_files(&current.config.gateway.routing.upstreams));
     }
+    let missing_files = missing_camera_files(&current.config, &new.config);
     if !mistakes.is_empty() {
-        return reject(InvalidConfig { mistakes });
+        return SettingsResult { missing_files, ..reject(InvalidConfig { mistakes }) };
     }
     let mut changed = ChangedKeys {
         live: ChangedKeys::between(current, &new).live,
@@ -284,7 +285,15 @@ fn compare(source: &ConfigSource, started: &Settings, has_gateway: bool, text: &
     } else {
         changed.later.extend(brokers.iter().map(BrokerChange::to_string));
     }
-    SettingsResult { live: changed.live, later: changed.later, ..SettingsResult::default() }
+    SettingsResult { live: changed.live, later: changed.later, missing_files, ..SettingsResult::default() }
+}
+
+/// Lists the files that this member lacks for its new or changed stations.
+fn missing_camera_files(current: &Config, new: &Config) -> Vec<String> {
+    let changed = new.stations.iter().filter(|it| !current.stations.contains(it));
+    let own = changed.filter(|it| it.members().any(|member| member == new.name()));
+    let files = own.flat_map(|it| it.camera.password_file.iter().chain(&it.camera.ca_file));
+    files.filter(|file| !file.is_file()).map(|file| file.display().to_string()).collect()
 }
 
 #[cfg(test)]

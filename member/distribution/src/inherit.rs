@@ -29,6 +29,11 @@ pub fn is_inheritable(path: &str) -> bool {
     !strip_version_dir(path).starts_with("golden/") && (is_listed || strip_version_dir(path) == "labels")
 }
 
+/// Whether a version with these paths describes itself, as an exporter's folder does.
+pub fn is_described<'a>(mut paths: impl Iterator<Item = &'a str>) -> bool {
+    paths.any(|path| DESCRIPTIONS.contains(&strip_version_dir(path)) || path.ends_with(".gguf"))
+}
+
 /// Returns the files of `base` that a version with the paths `pushed` inherits.
 #[must_use]
 pub fn inherited<'a>(base: &'a ModelManifest, pushed: &[&str]) -> Vec<&'a ManifestFile> {
@@ -39,7 +44,7 @@ pub fn inherited<'a>(base: &'a ModelManifest, pushed: &[&str]) -> Vec<&'a Manife
     if has(&SETTINGS) || !is_same_format {
         return Vec::new();
     }
-    let is_described = has(&DESCRIPTIONS) || pushed.iter().any(|path| path.ends_with(".gguf"));
+    let is_described = is_described(pushed.iter().copied());
     let is_wanted = |path: &str| {
         is_inheritable(path)
             && !has(&[strip_version_dir(path)])

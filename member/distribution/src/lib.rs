@@ -46,7 +46,7 @@ pub use commands::Commands;
 pub use desired::{Author, Change, DESIRED_MODELS_MAX, DesiredState};
 pub use differences::Differences;
 pub use fetch::{Fetch, PieceRequest};
-pub use inherit::{inherited, is_inheritable, replace_file};
+pub use inherit::{inherited, is_described, is_inheritable, replace_file};
 pub use inventory::Inventory;
 pub use known::{KnownModels, KnownVersion};
 pub use local::{LocalFiles, RepositoryFile};

@@ -30,8 +30,8 @@ use super::{Original, revocations::Revocations};
 
 const NOTHING_RESTORED: &str = "nothing was restored";
 
-/// Entries that an empty data directory may contain. A start without an identity creates the first three.
-const TOLERATED: [&str; 5] = ["run", "cache", STATE_DIRECTORY, "models", "lost+found"];
+/// Entries that an empty data directory may contain. A start without an identity creates the first four.
+const TOLERATED: [&str; 6] = ["run", "cache", "log", STATE_DIRECTORY, "models", "lost+found"];
 
 /// A backup that is unpacked but not yet installed. Dropping it leaves the data directory unchanged.
 pub struct Restore {

@@ -228,6 +228,7 @@ impl RunningMember {
             ca: self.service.ca.clone(),
             gateway: self.services.clone(),
             settings: self.settings.clone(),
+            node: self.node.clone(),
             service: Arc::clone(&self.service),
         };
         self.background.spawn(monitor.run());

@@ -34,6 +34,8 @@ pub struct RunOptions {
     pub systemd: Arc<SystemdNotifier>,
     /// Controls the log level, which admins and settings can change.
     pub log: Option<Arc<dyn LogControl>>,
+    /// Takes the lines of the log, for `lineside logs`.
+    pub log_buffer: lineside_member_control::log_buffer::LogBuffer,
     /// Called once the member is up.
     pub on_started: Option<OnStarted>,
 }

@@ -16,7 +16,6 @@ use lineside_member_control::{
         address_watch::OwnAddresses,
         clock_skew::ClockSkews,
         local_member::{LocalMember, initial_state},
-        resources::ResourceMeter,
         state::{ClusterContext, ClusterState},
     },
     cordon::OperatorRpc,
@@ -73,6 +72,7 @@ pub(crate) async fn start(
     reloads: watch::Receiver<u64>,
 ) -> Result<RunningMember, MemberError> {
     let data_dir = data_dir::lock(&settings.config.data_dir())?;
+    options.log_buffer.open(&settings.config.data_dir());
     drop(std::fs::remove_dir_all(settings.config.data_dir().join(data_dir::UPLOADS_DIRECTORY)));
     let settings = &mut *Box::new(settings.clone());
     let moved = MovedPorts::find(settings, roles, options.join.is_some());
@@ -166,11 +166,10 @@ fn assemble(
         node.as_ref().map(Node::service),
         startup.credentials.clone(),
         startup.ca.clone(),
-        operators,
-        pushed.clone(),
+        (operators, pushed.clone()),
+        (config, options.log_buffer.clone()),
         (desired, distribution.as_ref().map(|(_, (server, _))| Arc::clone(server))),
     ));
-    drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
     own.book().set_relay(settings.config.member.relay);
     drop(moved);

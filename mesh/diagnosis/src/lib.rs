@@ -105,6 +105,10 @@ pub mod subject {
     pub const BUDGETS: &str = "budgets";
     /// A client has used most or all of a quota.
     pub const QUOTAS: &str = "quotas";
+    /// All nodes of a model are nearly always busy.
+    pub const CAPACITY: &str = "capacity";
+    /// A member differs from the pushed settings.
+    pub const SETTINGS: &str = "settings";
     /// The usage cannot be written.
     pub const USAGE: &str = "usage";
     /// A route cannot use one of its targets.
@@ -204,6 +208,7 @@ pub fn diagnose(
     found.extend(trust::problems(rows, now));
     found.extend(trust::no_ca_host(rows));
     found.extend(member_reports(rows));
+    found.extend(near_capacity(rows));
     found.extend(trust::clock_skew(rows, list.answered_by));
     found.extend(all_models.iter().filter_map(models::unserved));
     found.extend(rows.iter().flat_map(|row| models::replicas(rows, row, all_models)));
@@ -250,7 +255,10 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
         let named = |about: &str, message: &str| {
             ClusterDiagnostic::problem(about, format!("{}: {message}", label(rows, row))).with_member(row)
         };
-        for report in member.all_diagnostics().filter(|report| report.about != subject::CONNECTING) {
+        for report in member
+            .all_diagnostics()
+            .filter(|it| ![subject::CONNECTING, subject::CAPACITY].contains(&&*it.about))
+        {
             let is_from_trust_list = FROM_TRUST_LIST.contains(&report.about.as_str());
             if is_from_trust_list && speaker != Some(row.node) {
                 continue;
@@ -266,6 +274,28 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
         }
     }
     found
+}
+
+/// Reports the models that keep a node busy, and have no other node that is less so.
+fn near_capacity(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
+    let is_report = |it: &&Diagnostic| it.about == subject::CAPACITY;
+    let reports = alive(rows).flat_map(|(_, member)| &member.diagnostics).filter(is_report);
+    let models: BTreeSet<_> = reports.filter_map(|report| report.model.as_ref()).collect();
+    let warning = |model: &ModelName| {
+        let serves =
+            |member: &MemberState| member.models.iter().any(|it| it.name == *model && it.takes_requests());
+        let nodes = alive(rows).filter(|(_, member)| !member.cordoned && !member.draining && serves(member));
+        let busy =
+            nodes.map(|(row, member)| member.diagnostics.iter().find(is_report).map(|_| label(rows, row)));
+        let names = busy.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty())?;
+        let message = format!(
+            "{model} is near its capacity: its sessions on {} are nearly always busy, and more requests would wait or \
+             fail. Add a node, or raise the model's `copies` or `instances`",
+            name_list(&names)
+        );
+        Some(ClusterDiagnostic::warning(subject::CAPACITY, message).with_model(model))
+    };
+    models.into_iter().filter_map(warning).collect()
 }
 
 /// Reports a missing member, unless it left gracefully or was revoked.

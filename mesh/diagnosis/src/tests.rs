@@ -118,3 +118,19 @@ fn detector_is_named_until_its_background_is_stated() {
     );
     assert_eq!(with("\"first\""), []);
 }
+
+#[test]
+fn a_model_is_near_its_capacity_only_if_all_its_nodes_are_busy() {
+    use lineside_wire::{ModelState, testing};
+    let node = |name: &str, is_busy: bool| {
+        let mut member = testing::member(name, vec![testing::model("add", ModelState::Ready)]);
+        let report = crate::member_diagnostic(Severity::Warning, subject::CAPACITY, String::new());
+        member.diagnostics.extend(is_busy.then(|| Diagnostic { model: "add".parse().ok(), ..report }));
+        testing::row_of(member)
+    };
+    assert_eq!(crate::near_capacity(&[node("press", true), node("weld", false)]), []);
+    let found = crate::near_capacity(&[node("press", true), node("weld", true)]);
+    assert!(
+        found.len() == 1 && found[0].message.starts_with("add is near its capacity: its sessions on press")
+    );
+}

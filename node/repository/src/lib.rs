@@ -61,6 +61,7 @@ pub mod scan;
 pub mod settings;
 mod signature;
 mod stamps;
+mod stated;
 mod truncate;
 mod versions;
 
@@ -77,6 +78,7 @@ pub use local::{LocalVersion, place_of, received_path, received_steps};
 pub use replicas::{ClusterModels, Replica, VersionFiles, WithheldVersion};
 pub use signature::Signature;
 pub use stamps::Stamps;
+pub use stated::{StatedRepository, StatedVersion};
 pub use truncate::clipped;
 pub use versions::RepositoryVersion;
 

@@ -1,10 +1,19 @@
 //! The memory that this process uses, and the memory that is available to it.
 
-use procfs_core::{FromRead as _, Meminfo, process::Status};
+use procfs_core::{
+    FromRead as _, Meminfo,
+    process::{MMPermissions, MemoryMap, MemoryMaps, Status},
+};
 
-/// Returns the process's resident set size in bytes, or `None` if the system does not report it.
+/// Returns the process's resident bytes without its program and libraries, which all models share. `None` if the
+/// system does not report them.
 pub fn resident_bytes() -> Option<u64> {
-    Status::from_file("/proc/self/status").ok()?.vmrss?.checked_mul(1024)
+    let maps = MemoryMaps::from_file("/proc/self/smaps").ok()?;
+    let is_code = |map: &&MemoryMap| map.perms.contains(MMPermissions::EXECUTE);
+    let libraries =
+        Vec::from_iter(maps.iter().filter(is_code).map(|map| map.inode).filter(|inode| *inode != 0));
+    let data = maps.iter().filter(|map| !libraries.contains(&map.inode));
+    Some(data.filter_map(|map| map.extension.map.get("Rss")).sum())
 }
 
 /// Returns the bytes of the process's writable memory, resident or not, which `RLIMIT_DATA` counts. `None` if the

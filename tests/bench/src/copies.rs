@@ -165,6 +165,7 @@ async fn push(admin: &Client, megabytes: usize) -> anyhow::Result<ModelVersion> 
         place: String::new(),
         validate: false,
         accept: true,
+        dry_run: false,
         name: COPIED.parse()?,
         version: None,
         by: None,

@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, collections::BTreeSet, time::SystemTime};
 
 use lineside_wire::{
-    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, ClientPolicy, KeyMethods, NodeId,
-    RevokedApiKey,
+    API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, ClientPolicy, ContentHash, KeyMethods,
+    NodeId, RevokedApiKey,
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
@@ -15,7 +15,7 @@ use serde_bytes::ByteArray;
 use super::{DAY, Registry, seconds};
 use crate::{
     ApiKeyId,
-    authority::{ApiKeyRow, ApiKeyState},
+    authority::{ApiKeyRow, ApiKeyState, KeyGrant, StatedKey},
     encoding::hex,
     trust::Revisions,
 };
@@ -167,9 +167,45 @@ impl Registry {
     ) -> Option<ApiKeyRow> {
         let entry = self.keys.iter().find(|entry| entry.id == id.0 && entry.is_live(seconds(now)))?;
         let before = entry.row(&self.revisions, ApiKeyState::Live, seconds(now));
-        revise(&mut self.revisions, &entry.key());
-        self.apply_revisions();
+        self.revise_any_key(id, revise);
         Some(before)
+    }
+
+    /// Revises a key, even one that has expired.
+    pub(in crate::authority) fn revise_any_key(
+        &mut self,
+        id: ApiKeyId,
+        revise: impl FnOnce(&mut Revisions, &ApiKey),
+    ) {
+        let Some(entry) = self.keys.iter_mut().find(|entry| entry.id == id.0) else { return };
+        let mut key = entry.key();
+        revise(&mut self.revisions, &key);
+        self.revisions.apply(&mut key);
+        *entry = Entry::new(&key, entry.created);
+    }
+
+    /// Lists the keys and the revocations, oldest first.
+    pub(in crate::authority) fn stated_keys(&self, now: u64) -> Vec<StatedKey> {
+        let granted = self.keys.iter().map(|entry| {
+            let key = entry.key();
+            let previous = self.revisions.before_rotation(&key).filter(|old| !old.is_over(now));
+            let grant = KeyGrant {
+                hash: ContentHash::from_bytes(entry.hash),
+                previous: previous.and_then(|old| Some((ContentHash::from_bytes(*old.hash), old.expires?))),
+                policy: self.revisions.policy_of(&key),
+            };
+            StatedKey { id: ApiKeyId(entry.id), name: key.name, expires: entry.expires, grant: Some(grant) }
+        });
+        let revoked = self.revoked_keys.iter().map(|RevokedEntry { id, ends, entry, .. }| {
+            let name = entry.as_ref().map(|entry| entry.name.clone()).unwrap_or_default();
+            StatedKey { id: ApiKeyId(*id), name, expires: *ends, grant: None }
+        });
+        granted.chain(revoked).collect()
+    }
+
+    /// Records the revocation of a key that this CA does not have, so that nothing can bring it here.
+    pub(in crate::authority) fn revoke_unknown_key(&mut self, id: ApiKeyId, ends: Option<u64>, now: u64) {
+        self.revoked_keys.push(RevokedEntry { id: id.0, at: now, ends, entry: None });
     }
 
     /// Sets the policy of a certificate's holder, and returns the one before.

@@ -88,7 +88,8 @@ impl Registry {
         // Each token could otherwise be used once on each host.
         let mut copy = Self { tokens: Vec::new(), ..self.clone() };
         // The admin certificates of local commands have this host's name, and would make revocation by name ambiguous.
-        copy.issued.retain(|row| row.role != Role::Admin);
+        // One that lasts for more than a day is a job's, which every host must be able to revoke.
+        copy.issued.retain(|row| row.role != Role::Admin || row.issued + DAY < row.not_after);
         copy
     }
 

@@ -1,10 +1,15 @@
 //! `lineside certs init | admin | issue`: creates identities whose keys are generated on this machine.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
-use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity, IdentityError, Subject, disk};
-use lineside_wire::Role;
+use lineside_certs::{
+    AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity, IdentityError, Lifetimes, Subject, disk,
+};
+use lineside_wire::{Role, duration};
 
 use super::{
     identity_json,
@@ -16,6 +21,9 @@ use crate::{
     output::{self, Format},
     shared_args::{SettingsArgs, flags},
 };
+
+/// The longest lifetime of an admin. Another CA host remembers a revoked serial number for at least this long.
+const ADMIN_LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// `lineside certs init`.
 #[derive(Debug, Args)]
@@ -35,6 +43,9 @@ pub(crate) struct AdminArgs {
     /// The admin's name
     #[arg(long, default_value = "admin")]
     name: String,
+    /// How long it is valid, up to 365d, such as for a CI job [default: 24h]
+    #[arg(long, value_name = "TIME", value_parser = admin_lifetime)]
+    expires: Option<Duration>,
     /// The directory to create, for --identity of other commands
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -100,18 +111,23 @@ impl InitArgs {
 
 impl AdminArgs {
     pub(super) fn run(self, format: Format) -> Outcome {
-        let out = self.out.clone();
+        let (out, lifetime) = (
+            self.out.clone(),
+            self.expires.map_or("a day".to_owned(), |it| duration::display(it).to_string()),
+        );
         let subject = self.create()?;
         print_identity(format, &subject, &out)?;
         output::note(format_args!(
-            "\nValid for a day, and not renewed. To use it:\n  lineside models load MODEL --identity {}",
-            out.display()
+            "\nValid for {lifetime}, and not renewed. To use it:\n  lineside models load MODEL --identity {}\nTo revoke it: \
+             lineside certs revoke {}",
+            out.display(),
+            subject.node
         ));
         Ok(Exit::Ok)
     }
 
     fn create(self) -> Result<Subject, Failure> {
-        create(self.ca, Role::Admin, &self.name, &self.out)
+        create(self.ca, (Role::Admin, self.expires), &self.name, &self.out)
     }
 }
 
@@ -135,8 +151,15 @@ impl IssueArgs {
     }
 
     fn create(self) -> Result<Subject, Failure> {
-        create(self.ca, self.role, &self.name, &self.out)
+        create(self.ca, (self.role, None), &self.name, &self.out)
     }
+}
+
+fn admin_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(60)..=ADMIN_LIFETIME_MAX;
+    duration::parse(text)
+        .filter(|it| allowed.contains(it))
+        .ok_or("expected a duration from 1m to 365d, such as 90d")
 }
 
 /// Prints the subject and the directory of a new identity.
@@ -146,13 +169,21 @@ fn print_identity(format: Format, subject: &Subject, out: &Path) -> anyhow::Resu
     format.write(text, &identity_json(*role, *node, name, out))
 }
 
-/// Creates an identity, including its key, in the directory `out`.
-fn create(ca: AuthorityArgs, role: Role, name: &str, out: &Path) -> Result<Subject, Failure> {
+/// Creates an identity, including its key, in the directory `out`. Only an admin has its own lifetime.
+fn create(
+    ca: AuthorityArgs,
+    (role, lifetime): (Role, Option<Duration>),
+    name: &str,
+    out: &Path,
+) -> Result<Subject, Failure> {
     let what = format!("cannot create an identity for {name:?}");
     let ca = ca.open(&what)?;
     check_free(out)?;
     let subject = Subject::new(role, name);
-    let issued = ca.authority.issue(&subject, ca.now).map_err(|error| unusable_authority(&what, &error))?;
+    let usual = ca.config.lifetimes();
+    let authority =
+        ca.authority.with_lifetimes(Lifetimes { admin: lifetime.unwrap_or(usual.admin), ..usual });
+    let issued = authority.issue(&subject, ca.now).map_err(|error| unusable_authority(&what, &error))?;
     let what = format!("cannot write the identity to {}", out.display());
     Identity::store(out, &issued).map_err(|error| unusable_identity(&what, &error))?;
     Ok(subject)
@@ -198,7 +229,9 @@ mod tests {
     fn an_admin_identity_lasts_a_day_and_never_replaces_another() {
         let machine = TestMachine::founded("press");
         let out = machine.outside_path("me");
-        let admin = || AdminArgs { ca: machine.ca(), name: "me".to_owned(), out: out.clone() }.create();
+        let admin = || {
+            AdminArgs { expires: None, ca: machine.ca(), name: "me".to_owned(), out: out.clone() }.create()
+        };
         let subject = admin().unwrap();
         let identity = Identity::load(&out).unwrap();
         assert_eq!((identity.role(), identity.node(), identity.name()), (Role::Admin, subject.node, "me"));
@@ -226,7 +259,12 @@ mod tests {
     #[test]
     fn without_a_ca_the_failure_points_to_a_ca_host() {
         let machine = TestMachine::empty("weld");
-        let admin = AdminArgs { ca: machine.ca(), name: "me".to_owned(), out: machine.outside_path("me") };
+        let admin = AdminArgs {
+            expires: None,
+            ca: machine.ca(),
+            name: "me".to_owned(),
+            out: machine.outside_path("me"),
+        };
         let failure = admin.create().unwrap_err();
         assert_eq!(failure.exit, Exit::Failure);
         assert!(failure.text().contains("on a CA host"), "{}", failure.text());

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use lineside_certs::{AuthorityError, Trust};
-use lineside_wire::{ClientPolicy, NodeId, Role};
+use lineside_certs::AuthorityError;
+use lineside_wire::{ClientPolicy, NodeId};
 use serde_json::{Value, json};
 
 use super::local_authority::{AuthorityArgs, LocalAuthority};
@@ -73,16 +73,9 @@ pub(super) fn list(ca: AuthorityArgs, format: Format) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// The trust list also has the clients of other CA hosts, if they have a policy.
 fn clients(ca: &LocalAuthority) -> Result<Clients, AuthorityError> {
-    let trust = Trust::own(&ca.authority.trust()?)?;
-    let issued = ca
-        .authority
-        .issued()?
-        .into_iter()
-        .filter(|row| row.role == Role::Client && !trust.has_revoked(row.node));
-    let listed = trust.clients().filter_map(|client| Some((client.holder?, (client.name, client.policy))));
-    Ok(issued.map(|row| (row.node, (row.name, ClientPolicy::default()))).chain(listed).collect())
+    let all = ca.authority.clients(ca.now)?.certificates.into_iter();
+    Ok(all.map(|it| (it.node, (it.name, it.policy))).collect())
 }
 
 fn select(mut clients: Clients, wanted: &str) -> Result<(NodeId, (String, ClientPolicy)), Failure> {

@@ -6,16 +6,17 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
-use lineside_member::config::{PushHeader, Stamp};
+use lineside_member::config::{PushHeader, Stamp, layers::Layers};
 use lineside_wire::{
-    MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, display::printable, method,
+    Empty, MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, SignedTrust,
+    display::printable, method,
 };
 use serde::Serialize;
 
 use super::push::{MemberChanges, describe, push};
 use crate::{
     commands::{
-        connect::{ConnectArgs, members, runtime},
+        connect::{ConnectArgs, call_failed, members, runtime},
         drain::Operator,
         passphrase::PassphraseArgs,
     },
@@ -54,6 +55,13 @@ pub(crate) struct UndoArgs {
 /// The revisions that members hold, each with its signer's name if the signature is valid.
 pub(in crate::commands) type History = BTreeMap<RevisionId, (SettingsRevision, Option<String>)>;
 
+/// The pushed settings of a cluster.
+pub(in crate::commands) struct InForce {
+    pub all: Layers,
+    /// Without the revisions whose signature is not valid, such as those of an admin who was revoked since.
+    pub verified: Layers,
+}
+
 /// A revision without its values, which may be secrets.
 #[derive(Serialize)]
 struct Row<'a> {
@@ -64,6 +72,39 @@ struct Row<'a> {
     to: Option<&'a str>,
     replaces_all: bool,
     keys: Vec<String>,
+}
+
+impl InForce {
+    /// Reads the revisions that are in effect on the members that respond.
+    pub(in crate::commands) async fn fetch(client: &Client, rows: &[MemberRow]) -> Result<Self, Failure> {
+        let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
+        let list = async |row: &MemberRow| {
+            client.ask_member(row.node, method::MEMBER_SETTINGS, &SettingsParams::LIST).await
+        };
+        let lists: Vec<Result<SettingsResult, _>> = join_all(alive.map(list)).await;
+        if let Some(Err(error)) = lists.first().filter(|_| lists.iter().all(Result::is_err)) {
+            return Err(call_failed(error));
+        }
+        // The list in an identity's directory is as old as that identity.
+        let (identity, newest) = (
+            client.credentials().identity(),
+            client.ask::<_, SignedTrust>(method::TRUST_GET, &Empty {}).await,
+        );
+        let newest = newest.ok().and_then(|list| identity.trust().succeed(&list).ok());
+        let trust = newest.as_ref().unwrap_or(identity.trust());
+        let mut revisions = BTreeMap::new();
+        for revision in lists.into_iter().flatten().flat_map(|list| list.revisions) {
+            if revisions.get(&revision.header.id).is_none_or(|(_, is_valid): &(_, bool)| !is_valid) {
+                let is_valid = trust.verify_revision(&revision).is_ok();
+                revisions.insert(revision.header.id, (revision, is_valid));
+            }
+        }
+        let verified = revisions.values().filter(|(_, is_valid)| *is_valid);
+        Ok(Self {
+            all: Layers::of(revisions.values().map(|(it, _)| it)),
+            verified: Layers::of(verified.map(|(it, _)| it)),
+        })
+    }
 }
 
 impl HistoryArgs {
@@ -110,7 +151,15 @@ async fn undo(
         Failure::new(Exit::Failure, "nothing was undone", why, "push a file with the settings that you want")
     };
     let mut all = fetch(client, rows).await;
-    let revisions = Vec::from_iter(all.values().map(|(revision, _)| revision.clone()));
+    let mut revisions = Vec::from_iter(all.values().map(|(revision, _)| revision.clone()));
+    // A revision that only repeated the ones before it has nothing to undo.
+    while let [before @ .., _] = &revisions[..]
+        && !before.is_empty()
+        && Layers::of(before) == Layers::of(&revisions)
+    {
+        revisions.pop();
+        all.pop_last();
+    }
     let (id, (last, signer)) = all.pop_last().ok_or_else(|| cannot("no settings were pushed".to_owned()))?;
     let before = history::in_effect(&Vec::from_iter(all.values().map(|(revision, _)| revision.clone())));
     // Otherwise any member could forge a revision, and have an administrator sign it by this undo.

@@ -8,15 +8,18 @@ use std::{
 
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
-use lineside_diagnosis::redundancy::LossKind;
+use lineside_diagnosis::{redundancy::LossKind, subject};
 use lineside_member::{ApplyError, PairChange, SettingsPush, address_warnings, config::PushHeader};
 use lineside_station::{Block, StationConfig, TriggerConfig};
-use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep, display::one_line};
+use lineside_wire::{MemberRow, MemberState, NodeId, SettingsResult, SettingsStep, display::one_line};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, sleep};
 
-use super::rolling::{RollingRestart, check_healthy};
+use super::{
+    history::InForce,
+    rolling::{RollingRestart, check_healthy},
+};
 use crate::{
     commands::{
         connect::{ConnectArgs, call_failed, label, not_answered_by, runtime},
@@ -78,6 +81,8 @@ pub(in crate::commands) struct MemberChanges {
     restarted: Vec<String>,
     /// Names of the `[[brokers]]` tables that stop.
     stopped: Vec<String>,
+    #[serde(skip)]
+    missing_files: Vec<String>,
 }
 
 impl MemberChanges {
@@ -86,8 +91,13 @@ impl MemberChanges {
         self.live.iter().chain(&self.restarted).map(|key| (self.name.as_str(), key.as_str()))
     }
 
-    fn new(name: String, SettingsResult { live, later, .. }: SettingsResult) -> Self {
-        let mut pushed = Self { name, live, restarted: Vec::new(), stopped: Vec::new() };
+    /// Names the files that this member lacks for its cameras.
+    pub(in crate::commands) fn missing_files(&self) -> impl Iterator<Item = String> {
+        self.missing_files.iter().map(|file| format!("the file {file} on {}", self.name))
+    }
+
+    fn new(name: String, SettingsResult { live, later, missing_files, .. }: SettingsResult) -> Self {
+        let mut pushed = Self { name, live, restarted: Vec::new(), stopped: Vec::new(), missing_files };
         for entry in later {
             match BrokerChange::parse(&entry) {
                 None => pushed.restarted.push(entry),
@@ -130,6 +140,9 @@ impl PushOptions {
             drop(progress);
             let pushed = pushed?;
             format.output.write(describe(&pushed, check), &pushed)?;
+            for missing in pushed.iter().flat_map(MemberChanges::missing_files) {
+                output::note(format_args!("warning: a camera needs {}", one_line(&missing)));
+            }
             if let Some((loaded, in_force)) = loaded.zip(settings.load(Vec::new()).ok()) {
                 super::note_burst(loaded, in_force.config.gateway.burst);
             }
@@ -180,7 +193,7 @@ pub(in crate::commands) async fn push(
         .iter()
         .map(|row| MemberChanges::new(label(rows, row), checked.get(&row.node).cloned().unwrap_or_default()));
     let pushed: Vec<_> = pushed.collect();
-    if !is_dry_run {
+    if !is_dry_run && !(push.is_relayed() && Box::pin(is_repeated(client, rows, &checked, to, text)).await?) {
         let needs_restart =
             |row: &&MemberRow| checked.get(&row.node).is_some_and(|result| !result.later.is_empty());
         let rolling = RollingRestart::new(members.iter().map(|row| (row.node, needs_restart(row))));
@@ -208,6 +221,31 @@ pub(in crate::commands) async fn push(
         Box::pin(warn_of_addresses(client, text)).await;
     }
     Ok(pushed)
+}
+
+/// Whether the cluster has all that a push says, so that it needs no revision.
+async fn is_repeated(
+    client: &Client,
+    rows: &[MemberRow],
+    checked: &BTreeMap<NodeId, SettingsResult>,
+    to: Option<&str>,
+    text: &str,
+) -> Result<bool, Failure> {
+    // Pushing again repairs a member that differs, and has a pair confirm its settings.
+    let differs = |member: &MemberState| {
+        member.settings.is_none_or(|it| it.changing)
+            || member.diagnostics.iter().any(|it| it.about == subject::SETTINGS)
+    };
+    if checked.values().any(|it| !it.live.is_empty() || !it.later.is_empty())
+        || rows.iter().filter(|row| is_target(row, to)).flat_map(|row| &row.member).any(differs)
+        || parse(text).is_some_and(|it| it.config.stations.iter().any(|station| station.standby.is_some()))
+    {
+        return Ok(false);
+    }
+    let InForce { all, verified } = InForce::fetch(client, rows).await?;
+    let mut after = all.clone();
+    after.push(to, text);
+    Ok(after == all && verified == all)
 }
 
 /// Parses the pushed text on its own. Returns `None` if it is not valid by itself.
@@ -460,15 +498,12 @@ fn is_absent_target(row: &MemberRow, label: Option<&str>) -> bool {
 
 /// Whether a member has this label: `line=4`, or `line` whatever its value.
 fn has_label(row: &MemberRow, label: Option<&str>) -> bool {
-    let Some(label) = label else { return true };
-    let (name, value) = label.split_once('=').map_or((label, None), |(name, value)| (name, Some(value)));
-    let Some(member) = &row.member else { return false };
-    let own = member.labels.get(name.trim());
-    own.is_some_and(|own| value.is_none_or(|value| own == value.trim()))
+    label.is_none()
+        || row.member.as_ref().is_some_and(|member| lineside_wire::is_selected(label, &member.labels))
 }
 
 pub(in crate::commands) fn describe(pushed: &[MemberChanges], is_dry_run: bool) -> String {
-    let line = |MemberChanges { name, live, restarted, stopped }: &MemberChanges| {
+    let line = |MemberChanges { name, live, restarted, stopped, .. }: &MemberChanges| {
         let all = [live.as_slice(), restarted].concat();
         let restart = match (restarted.is_empty(), is_dry_run) {
             (true, _) => "",
@@ -535,6 +570,7 @@ mod tests {
             live: vec!["log.level".to_owned()],
             restarted: restarted.iter().map(|key| (*key).to_owned()).collect(),
             stopped: Vec::new(),
+            missing_files: Vec::new(),
         };
         assert_eq!(
             describe(&[pushed(&["gateway.shards"])], false),

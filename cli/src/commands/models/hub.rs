@@ -80,13 +80,10 @@ fn push(reference: &Reference, options: PullOptions) -> Outcome {
         distributing_members(&members(client).await?.members).map(|_| Exit::Ok)
     });
     checked.map_err(|failure| failure.with_first_remedy("to download without a cluster, add --to DIR."))?;
-    let cache = cache_directory().ok_or_else(|| {
-        let remedy = "set LINESIDE_CACHE to a directory, or add --to DIR";
-        Failure::new(Exit::Failure, "there is no directory for the download", "HOME is not set", remedy)
-    })?;
+    let cache = downloads()?;
     let puller = Puller::start(reference, None, format.output)?;
     let (name, source) = (Some(puller.name(name)?), Some(puller.source()));
-    let download = puller.download(&cache.join("downloads"))?;
+    let download = puller.download(&cache)?;
     let path = download.folder();
     let pushed = PushArgs {
         path,
@@ -111,6 +108,18 @@ fn push(reference: &Reference, options: PullOptions) -> Outcome {
         output::note(format_args!("warning: the download was not deleted: {error}"));
     }
     pushed
+}
+
+/// Downloads a model into the cache.
+pub(in crate::commands) fn download(reference: &Reference, format: Format) -> Result<Download, Failure> {
+    Puller::start(reference, None, format)?.download(&downloads()?)
+}
+
+fn downloads() -> Result<PathBuf, Failure> {
+    cache_directory().map(|cache| cache.join("downloads")).ok_or_else(|| {
+        let remedy = "set LINESIDE_CACHE to a directory";
+        Failure::new(Exit::Failure, "there is no directory for the download", "HOME is not set", remedy)
+    })
 }
 
 /// Downloads the files of a selection into `parent`, and then moves their folder to `target`.

@@ -11,8 +11,8 @@ use lineside_hub::Reference;
 use lineside_mesh::{Destination, Outbound, joined_payloads};
 use lineside_node::LegacyModels;
 use lineside_wire::{
-    ManifestParams, MemberRow, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelVersion, PIECE_BYTES,
-    PieceParams, decode_part, method,
+    ContentHash, ManifestParams, MemberRow, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelVersion,
+    PIECE_BYTES, PieceParams, decode_part, method,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -182,10 +182,7 @@ pub(super) async fn download(
     directory: &std::path::Path,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let params = ManifestParams { manifest: copy.manifest };
-    let (document, _) =
-        call_any::<_, ModelManifest>(client, holders, method::MODELS_MANIFEST, params).await?;
-    let manifest = Manifest::received(document, copy.manifest)?;
+    let manifest = manifest(client, holders, copy.manifest).await?;
     let store = Store::within(directory)?;
     let partial = store.begin(copy, manifest)?;
     for piece in 0..partial.manifest.pieces() {
@@ -219,9 +216,39 @@ pub(super) async fn download(
     moved.map_err(anyhow::Error::from)
 }
 
+/// Fetches the list of a content's files from any of its holders.
+pub(in crate::commands) async fn manifest(
+    client: &Client,
+    holders: &[&MemberRow],
+    content: ContentHash,
+) -> anyhow::Result<Manifest> {
+    let params = ManifestParams { manifest: content };
+    let (document, _) =
+        call_any::<_, ModelManifest>(client, holders, method::MODELS_MANIFEST, params).await?;
+    Ok(Manifest::received(document, content)?)
+}
+
+/// Downloads one file of a manifest.
+pub(in crate::commands) async fn file(
+    client: &Client,
+    holders: &[&MemberRow],
+    manifest: &Manifest,
+    path: &str,
+    target: &mut impl std::io::Write,
+) -> anyhow::Result<()> {
+    let pieces = (0..manifest.pieces()).filter_map(|number| Some((number, manifest.piece(number)?)));
+    for (number, piece) in pieces.filter(|(_, piece)| piece.path == path) {
+        let bytes =
+            fetch_piece(client, holders, PieceParams { manifest: manifest.hash(), piece: number }).await?;
+        anyhow::ensure!(piece.matches(&bytes), "the received data does not match the list of files");
+        target.write_all(&bytes)?;
+    }
+    Ok(())
+}
+
 /// Fetches a piece from the first holder that delivers it. It is streamed in parts, at the rate that the sender allows.
 async fn fetch_piece(client: &Client, holders: &[&MemberRow], params: PieceParams) -> anyhow::Result<Bytes> {
-    let mut why = "no member has it".to_owned();
+    let mut why = "no running member has it".to_owned();
     for row in holders {
         let to = Destination::from(*row);
         let call = Outbound::new(method::MODELS_PIECE, params);
@@ -242,7 +269,7 @@ async fn call_any<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
     method: &'static str,
     params: P,
 ) -> anyhow::Result<(R, Bytes)> {
-    let mut why = "no member has it".to_owned();
+    let mut why = "no running member has it".to_owned();
     for row in holders {
         let to = Destination::from(*row);
         let call = client.pool().transport().call(to, Outbound::new(method, params));

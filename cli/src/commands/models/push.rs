@@ -26,7 +26,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::loading::{LoadOutcome, wait_until_serving};
+pub(in crate::commands) use self::loading::{LoadOutcome, wait_until_serving};
 use super::{
     super::connect::{ConnectArgs, label, members},
     canary,
@@ -141,14 +141,9 @@ impl PushArgs {
             format: FormatArgs { output },
             source,
         } = self;
-        let upload = Upload {
-            version,
-            inherits: !no_inherit,
-            validate: !force,
-            accept,
-            canary,
-            ..Upload::of(&path, name)?
-        };
+        let upload = Upload::of(&path, name)?;
+        let inherits = !no_inherit && (source.is_some() || !is_whole(&path, &upload.files));
+        let upload = Upload { version, inherits, validate: !force, accept, canary, ..upload };
         let needs_weights = upload.is_settings_only;
         let command = async move |client: &Client| {
             let pushed = PushReport { source, ..Box::pin(upload.push(client, output)).await? };
@@ -261,8 +256,17 @@ impl Upload {
         let files = Arc::new(files);
         let manifest =
             Arc::new(hash(Arc::clone(&files)).await.map_err(|error| failure(error.to_string(), ""))?);
-        let push =
-            Push { name, version, by: None, manifest, place: place_of(&files), files, validate, accept };
+        let push = Push {
+            name,
+            version,
+            by: None,
+            manifest,
+            place: place_of(&files),
+            files,
+            validate,
+            accept,
+            dry_run: false,
+        };
         let mut progress = Progress::start(format == Format::Json);
         let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
         progress.step(format_args!("{member} validates version {}", result.version));
@@ -324,11 +328,19 @@ impl PushReport {
             ));
         }
         self.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
-        if let Some(from) = from.filter(|from| format == Format::Table && from != version) {
+        if let Some(from) =
+            from.filter(|from| format == Format::Table && !(from == version && self.is_settings_only))
+        {
             let hint = if self.is_settings_only { "" } else { "; --no-inherit pushes the file alone" };
             output::note(format_args!("it inherits {} from version {from}{hint}", inherited.join(", ")));
         }
     }
+}
+
+/// Whether `path` has all that its version is to have, so that a file that was deleted there is not inherited. An
+/// exporter's folder is not whole, since no exporter writes the model's settings.
+pub(super) fn is_whole(path: &Path, files: &BTreeMap<String, PathBuf>) -> bool {
+    path.is_dir() && !lineside_distribution::is_described(files.keys().map(String::as_str))
 }
 
 /// Hashes files on another thread, because for a large model that takes longer than a connection survives without
@@ -379,7 +391,7 @@ async fn wait_for_announcement(
 }
 
 /// Sends a version to the first member that has capacity for it. Returns that member's name and response.
-async fn send(
+pub(in crate::commands) async fn send(
     client: &Client,
     rows: &[MemberRow],
     push: &Push,

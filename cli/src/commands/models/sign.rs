@@ -95,8 +95,11 @@ impl SignArgs {
         let contents = sign(&local.files, &signature)?.to_string();
         // The same file may instead be copied into a repository, where it inherits nothing. Each case gets its own
         // signature.
-        let inheritance =
-            if no_inherit { None } else { inheritance(connect, &name, &local, directory.path()) };
+        let inheritance = if no_inherit || super::push::is_whole(&path, &local.files) {
+            None
+        } else {
+            inheritance(connect, &name, &local, directory.path())
+        };
         let inherited = inheritance.as_ref().map(Inheritance::names).unwrap_or_default();
         match inheritance {
             Some(Inheritance { mut files, .. }) => {

@@ -95,16 +95,9 @@ impl RemoveArgs {
         let Self { version: VersionArgs { model, version, connect, format }, all } = self;
         connect.run_for(Some(method::MODELS_REMOVE), async move |client| {
             let rows = members(client).await?.members;
-            let target = distributing_members(&rows)?[0];
             let params = RemoveParams { name: model.clone(), version, restore: false, all };
-            let result: RemoveResult = call(client, target, method::MODELS_REMOVE, &params).await?;
-            let removed = changed(&result);
-            let is_done = |rows: &[MemberRow]| {
-                let is_loading = |(_, own): (_, &ModelInfo)| own.state == ModelState::Loading;
-                !serves_any(rows, &model, &removed) && !listed(rows, &model).any(is_loading)
-            };
-            let (before, (rows, _)) = (rows, wait(client, RESPONSE_TIMEOUT, is_done).await?);
-            confirm_withdrawal(client, &rows, &model, &removed).await?;
+            let (result, after) = remove(client, &rows, &params).await?;
+            let (removed, before, rows) = (changed(&result), rows, after);
             match format.output {
                 Format::Json => output::json(&result.removals)?,
                 Format::Table => output::note(format_args!(
@@ -128,6 +121,24 @@ impl RemoveArgs {
             Ok(Exit::Ok)
         })
     }
+}
+
+/// Removes versions, and waits until they no longer respond. Also returns the members as they are then.
+pub(in crate::commands) async fn remove(
+    client: &Client,
+    rows: &[MemberRow],
+    params: &RemoveParams,
+) -> Result<(RemoveResult, Vec<MemberRow>), Failure> {
+    let result: RemoveResult =
+        call(client, distributing_members(rows)?[0], method::MODELS_REMOVE, params).await?;
+    let (model, removed) = (&params.name, changed(&result));
+    let is_done = |rows: &[MemberRow]| {
+        let is_loading = |(_, own): (_, &ModelInfo)| own.state == ModelState::Loading;
+        !serves_any(rows, model, &removed) && !listed(rows, model).any(is_loading)
+    };
+    let (rows, _) = wait(client, RESPONSE_TIMEOUT, is_done).await?;
+    confirm_withdrawal(client, &rows, model, &removed).await?;
+    Ok((result, rows))
 }
 
 /// Waits until these versions respond on none of the members, and the standby pairs have followed.

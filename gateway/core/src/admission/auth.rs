@@ -417,8 +417,8 @@ impl Auth {
                  is valid"
                     .to_owned(),
             ),
-            // Jobs are not listed by model, and a station can be given any, so the scope could not be applied.
-            Who::Key(_) if matches!(permission, Permission::AllJobs | Permission::Stations) && caller.is_scoped() => {
+            // Jobs and logs are not listed by model, and a station can be given any, so the scope could not be applied.
+            Who::Key(_) if matches!(permission, Permission::AllJobs | Permission::Stations | Permission::Logs) && caller.is_scoped() => {
                 denied(format!("{} is not allowed for a key that is limited to some models", permission.name()))
             }
             Who::Key(_) => Ok(()),
@@ -499,6 +499,7 @@ fn check_role(role: Role, permission: Permission) -> Result<(), Fault> {
         | Permission::Drain
         | Permission::Invite
         | Permission::Pictures
+        | Permission::Logs
         | Permission::Keys => role == Role::Admin,
         // A member has records and jobs on its disk.
         Permission::Records | Permission::Correct | Permission::AllJobs => role != Role::Client,

@@ -8,6 +8,7 @@ use lineside_diagnosis::redundancy::MachineLosses;
 use lineside_wire::{
     ClientPolicy, DesiredResult, Fault, FaultCode, ModelName, ModelVersion, NodeId, RollbackParams,
     RollbackResult,
+    logs::{LogPage, LogQuery},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -53,6 +54,16 @@ pub trait Management: Sync {
 
     /// Returns a reading of each member that responds by the deadline.
     fn readings(&self, deadline: Instant) -> BoxFuture<'_, Vec<Reading>>;
+
+    /// Returns the resources of each member that responds by the deadline.
+    fn resources(&self, _deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, Resources)>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Returns lines of a member's log.
+    fn logs(&self, _node: NodeId, _query: LogQuery, _deadline: Instant) -> FaultFuture<'_, LogPage> {
+        unsupported("this gateway cannot read logs")
+    }
 
     /// Returns the usage at every other gateway that ran in the query's time, by its name; `None` if it does not respond.
     ///
@@ -121,6 +132,8 @@ pub struct Resources {
     pub memory: Option<Usage>,
     /// Usage of the file system that holds the data directory, in bytes.
     pub disk: Option<Usage>,
+    /// The recent time of all its sessions, in milliseconds. Absent if it runs no models.
+    pub busy: Option<Usage>,
 }
 
 /// The used and total amount of a resource.

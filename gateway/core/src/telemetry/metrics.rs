@@ -12,6 +12,7 @@ mod http;
 mod inferences;
 mod keys;
 mod links;
+mod machines;
 mod membership;
 mod plain;
 mod process;
@@ -39,6 +40,7 @@ pub use lineside_records::quality;
 
 pub use inferences::{Outcome, Pending, STEPS, Totals, longest};
 pub use links::{register_bodies, register_links};
+pub use machines::Machines;
 pub use plain::{CONTENT_TYPE as PLAIN, plain, wants_plain};
 pub use requests::RequestCounts;
 

@@ -18,6 +18,7 @@ pub(super) fn all(mut of_params: schemars::SchemaGenerator) -> Value {
     derived.subschema_for::<Changed>();
     derived.subschema_for::<wire::ClusterStatus>();
     derived.subschema_for::<wire::Health>();
+    derived.subschema_for::<wire::logs::LogPage>();
     derived.subschema_for::<wire::MembersResult>();
     derived.subschema_for::<wire::ModelsResult>();
     derived.subschema_for::<wire::StatisticsResult>();

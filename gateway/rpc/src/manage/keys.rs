@@ -119,7 +119,7 @@ pub(crate) async fn list(Request { shard, caller, .. }: Request<'_>, _: NoParams
     let default_expiry = |role: AccessRole| {
         let policy = bounds
             .inherited()
-            .changed(PolicyChange { methods: Some(role.methods()), ..PolicyChange::default() });
+            .changed(PolicyChange { methods: Some(bounds.methods_of(role)), ..PolicyChange::default() });
         let (_, end) = bounds.order(String::new(), policy.ok()?, None).ok()?;
         Some((role.as_str().to_owned(), json!(end)))
     };
@@ -141,12 +141,12 @@ pub(crate) async fn create(
     let authority = authority(shard)?;
     let CreateParams { name, role, methods, models, expires_in_s, rate, burst, local_only, quota, priority } =
         params;
+    let bounds = shard.shared.auth.delegation(caller).with_ca_locked(authority.is_authority_locked().await);
     let methods = match (role, methods) {
         (Some(_), Some(_)) => return Err(invalid("give role or methods, not both")),
         (None, Some(methods)) => methods,
-        (role, None) => role.unwrap_or_default().methods(),
+        (role, None) => bounds.methods_of(role.unwrap_or_default()),
     };
-    let bounds = shard.shared.auth.delegation(caller).with_ca_locked(authority.is_authority_locked().await);
     // A rate of its own does not inherit the caller's burst.
     let (rate, burst) = (rate.map(|rate| Some(rate.0)), burst.map(Some));
     let burst = burst.or(rate.map(|_| None));

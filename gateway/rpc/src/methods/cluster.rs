@@ -1,7 +1,10 @@
 //! The methods about the cluster's members.
 
 use lineside_gateway_core::cluster::{Invitation, Order};
-use lineside_wire::{ClusterStatus, Empty, Fault, Health, MembersResult, NodeId, Role};
+use lineside_wire::{
+    ClusterStatus, Empty, Fault, Health, MembersResult, NodeId, Role,
+    logs::{LogPage, LogQuery},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -11,6 +14,14 @@ use crate::handler::{NoParams, Request};
 pub(super) struct OfMember {
     /// The id of the machine.
     pub(super) node: NodeId,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct LogParams {
+    /// The id of the machine.
+    node: NodeId,
+    #[serde(flatten)]
+    query: LogQuery,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -46,6 +57,13 @@ pub(super) async fn order(
 ) -> Result<Empty, Fault> {
     request.shard.cluster.order(order, node, request.caller.to_string(), request.deadline()).await?;
     Ok(Empty {})
+}
+
+pub(super) async fn logs(
+    request: Request<'_>,
+    LogParams { node, query }: LogParams,
+) -> Result<LogPage, Fault> {
+    crate::manage::management(request.shard)?.logs(node, query, request.deadline()).await
 }
 
 pub(super) async fn invite(

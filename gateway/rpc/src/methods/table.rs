@@ -104,6 +104,9 @@ static TABLE: LazyLock<Vec<Method>> = LazyLock::new(|| {
             "Lists this gateway's recent requests and errors."),
         row(gateway_method::USAGE_QUERY, None, ALL, call(Own, usage::query), "UsageReport",
             "Returns what clients have used of models and quotas at all gateways; without requests.get, the caller alone."),
+        // Over QUIC, members and administrators ask the member directly.
+        row(gateway_method::LOGS_READ, Some(Logs), JSON, call(Timeout, cluster::logs), "LogPage",
+            "Returns the recent lines of a member's log."),
         row(gateway_method::REQUESTS_GET, Some(Pictures), JSON, call(Unbounded, requests::get), "KeptRequest",
             "Returns the image and response of a request, if gateway.recent keeps them."),
 

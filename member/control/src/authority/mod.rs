@@ -3,6 +3,7 @@
 
 pub mod ca_key;
 pub mod ca_worker;
+pub mod clients;
 pub mod hosts;
 pub mod https_certificate;
 pub mod login;

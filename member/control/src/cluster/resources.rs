@@ -1,12 +1,13 @@
-//! `member.resources`: this machine's CPU, memory and disk usage. An open web UI polls them, since they change too
-//! often for gossip.
+//! `member.resources`: this machine's CPU, memory and disk usage. An open web UI and scrapes poll them, since they
+//! change too often for gossip.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use lineside_disk::FileWorker;
 use lineside_gateway::management::{Resources, Usage};
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::PayloadBuilder;
+use parking_lot::Mutex;
 use procfs_core::{CpuTime, ExplicitSystemInfo, FromRead as _, FromReadSI as _, KernelStats, Meminfo};
 
 /// Ticks are only compared with each other, so their length does not matter.
@@ -22,15 +23,21 @@ const ANY_SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
 pub struct ResourceMeter {
     data_dir: PathBuf,
     files: FileWorker,
+    busy: Arc<Mutex<Option<Usage>>>,
 }
 
 impl ResourceMeter {
     pub fn new(data_dir: PathBuf) -> Self {
-        Self { data_dir, files: FileWorker::default() }
+        Self { data_dir, files: FileWorker::default(), busy: Arc::default() }
+    }
+
+    /// Sets [`Resources::busy`].
+    pub fn set_busy(&self, busy: Usage) {
+        *self.busy.lock() = Some(busy);
     }
 
     pub fn serve(&self, call: Incoming) -> Served {
-        let Self { data_dir, files } = self.clone();
+        let (Self { data_dir, files, .. }, busy) = (self.clone(), *self.busy.lock());
         Served::Later(Box::pin(async move {
             let read = move || {
                 let stat = KernelStats::from_file("/proc/stat", &ANY_SYSTEM).ok();
@@ -52,6 +59,7 @@ impl ResourceMeter {
                     cpu: stat.map(|stat| cpu(&stat.total)),
                     memory: machine.into_iter().chain(cgroup).min_by_key(|usage| usage.total),
                     disk,
+                    busy,
                 })
             };
             call.reply.answer(&files.run(read).await.unwrap_or_default(), None, PayloadBuilder::new());

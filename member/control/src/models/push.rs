@@ -54,6 +54,8 @@ pub struct Push {
     pub validate: bool,
     /// Whether it takes over without a replay of the known bad parts.
     pub accept: bool,
+    /// Whether the member only checks the version, and then discards it.
+    pub dry_run: bool,
 }
 
 /// Returns the members that accept pushes and other model commands, in the order in which to try them.
@@ -153,6 +155,7 @@ impl Push {
                 by: self.by.clone(),
                 validate: self.validate,
                 accept: self.accept,
+                dry_run: self.dry_run,
             },
         );
         call.payload.push(self.manifest.document().to_payload());

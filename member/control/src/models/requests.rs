@@ -101,6 +101,7 @@ impl Catalog {
                 let offered = offered.and_then(|offered| {
                     if let Offered::Result(OfferResult { version, manifest, missing }) = &offered
                         && missing.is_empty()
+                        && !params.dry_run
                     {
                         self.commands(&inventory, params.by.as_deref().unwrap_or(&by))
                             .push(name, *version, *manifest)?;
@@ -241,7 +242,8 @@ impl Catalog {
         }
         let offered = server.offers_of(hash).into_iter().find(|offered| {
             offered.partial.copy.name == *name
-                && version.is_none_or(|version| version == offered.partial.copy.version)
+                // The number of an upload that was given up may have been passed since.
+                && version.map_or(newest < Some(offered.partial.copy.version), |it| it == offered.partial.copy.version)
         });
         // Identical content keeps its version number.
         let known = existing.everywhere.iter().find(|copy| copy.manifest == hash && is_target(copy.version));
@@ -294,6 +296,10 @@ impl Catalog {
                 return Ok(Offered::Unreplayed(Some(offered), order));
             }
             server.end_offer(&offered.partial);
+            if params.dry_run {
+                offered.partial.abandon();
+                return Ok(result(number, missing));
+            }
             let stored = offered.partial.finish().map_err(|error| storage_fault(&StoreError::Disk(error)))?;
             self.stored.push(with_own_placement(stored));
         }

@@ -7,7 +7,7 @@ use lineside_member_config::{NamedFile, Origin, merge::touched_keys};
 use lineside_wire::{Diagnostic, RevisionId, SettingsRevision, Severity};
 
 /// The subject of these diagnostics.
-pub(super) const SUBJECT: &str = "settings";
+pub(super) const SUBJECT: &str = lineside_diagnosis::subject::SETTINGS;
 
 /// Maximum number of keys in one message, because a member's state must fit a greeting.
 const KEYS_MAX: usize = 6;

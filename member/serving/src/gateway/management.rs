@@ -16,8 +16,11 @@ use lineside_member_control::{
     models::{await_withdrawal, check_rollback, push_targets},
 };
 use lineside_wire::{
-    ClientPolicy, DesiredParams, DesiredResult, Empty, Fault, FaultCode, ModelName, RollbackParams,
-    RollbackResult, Standing, StatisticsParams, StatisticsResult, method, time::unix_seconds,
+    ClientPolicy, DesiredParams, DesiredResult, Empty, Fault, FaultCode, ModelName, NodeId, RollbackParams,
+    RollbackResult, Standing, StatisticsParams, StatisticsResult,
+    logs::{LogPage, LogQuery},
+    method,
+    time::unix_seconds,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -111,25 +114,50 @@ impl Management for ClusterBackend {
     fn readings(&self, deadline: Instant) -> BoxFuture<'_, Vec<Reading>> {
         Box::pin(async move {
             let roster = self.cluster_state.roster();
-            let present =
-                roster.rows().iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
-            let members: Vec<_> = present.map(fan_out::target).collect();
             let (nodes, all) = (fan_out::nodes(roster.rows()), StatisticsParams::default());
             let (resources, statistics) = tokio::join!(
-                self.call_all::<_, Resources>(&members, roles::MEMBER_RESOURCES, &Empty {}, deadline),
+                self.resources(deadline),
                 self.call_all::<_, StatisticsResult>(&nodes, method::MODELS_STATISTICS, &all, deadline),
             );
-            let readings = members.iter().zip(resources).filter_map(|(member, resources)| {
-                let node = member.to.node;
+            let readings = resources.into_iter().map(|(node, resources)| {
                 let node_statistics =
                     nodes.iter().zip(&statistics).find(|(target, _)| target.to.node == node);
                 let models = node_statistics.and_then(|(_, result)| Some(&result.as_ref().ok()?.models));
                 let inferences = models.map(|models| {
                     models.iter().fold(0, |sum: u64, model| sum.saturating_add(model.success.count))
                 });
-                Some(Reading { node, resources: resources.ok()?, inferences })
+                Reading { node, resources, inferences }
             });
             readings.collect()
+        })
+    }
+
+    fn resources(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, Resources)>> {
+        Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            let present =
+                roster.rows().iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+            let members: Vec<_> = present.map(fan_out::target).collect();
+            let all = self.call_all(&members, roles::MEMBER_RESOURCES, &Empty {}, deadline).await;
+            members.iter().zip(all).filter_map(|(member, own)| Some((member.to.node, own.ok()?))).collect()
+        })
+    }
+
+    fn logs(&self, node: NodeId, query: LogQuery, deadline: Instant) -> FaultFuture<'_, LogPage> {
+        Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            let unknown =
+                || Fault::new(FaultCode::InvalidParams, "params: node: there is no member with this id");
+            let row = roster.rows().iter().find(|row| row.node == node).ok_or_else(unknown)?;
+            let target = row.state.parse().is_ok_and(Standing::is_present).then(|| fan_out::target(row));
+            match self.call_all(target.as_slice(), roles::MEMBER_LOGS, &query, deadline).await.pop() {
+                Some(Ok(page)) => Ok(page),
+                Some(Err(AskError::Refused(fault))) => Err(fault),
+                Some(Err(AskError::Late | AskError::Lost(_))) | None => {
+                    let text = format!("{} does not respond: its log can be read when it is back", row.name);
+                    Err(Fault::new(FaultCode::Unreachable, text))
+                }
+            }
         })
     }
 

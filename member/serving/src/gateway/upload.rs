@@ -244,6 +244,7 @@ impl ModelUpload for Upload {
                 place,
                 validate: !options.force,
                 accept: options.accept,
+                dry_run: false,
             };
             let roster = self.cluster_state.roster();
             // If one member is full or busy, try the next.

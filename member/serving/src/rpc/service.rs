@@ -30,10 +30,14 @@ use lineside_balancer::Pool;
 use lineside_certs::{Credentials, roles};
 use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
+use lineside_member_config::Config;
 use lineside_member_control::{
-    authority::{ca_worker::CaHandle, hosts, https_certificate::GatewayUrl, login},
+    authority::{ca_worker::CaHandle, clients, hosts, https_certificate::GatewayUrl, login},
     cluster::{local_member::LocalMember, resources::ResourceMeter, state::ClusterState},
     cordon::OperatorRpc,
+    data_dir::state_directory,
+    last_applied::LastApplied,
+    log_buffer::LogBuffer,
     models::{Desired, PieceServer},
     pushed_settings::SettingsRpc,
     replication::LocalServer,
@@ -93,8 +97,9 @@ pub struct MemberService {
     pub cluster_state: OnceLock<Arc<ClusterState>>,
     /// Set once discovery runs. Weak, because the directory holds the mesh, which holds this service.
     pub stations: OnceLock<Weak<Directory>>,
-    /// Set right after construction.
-    pub resources: OnceLock<ResourceMeter>,
+    pub resources: ResourceMeter,
+    pub log_buffer: LogBuffer,
+    last_applied: LastApplied,
     /// Set like `stations`, and weak for the same reason. Only on a member with a gateway.
     pub records: OnceLock<Weak<records::Directory>>,
     /// Set like `stations`, and weak for the same reason. On every member.
@@ -125,10 +130,10 @@ impl MemberService {
                 let state = self.local.state();
                 respond(call, &*state)
             }
-            roles::MEMBER_RESOURCES => match self.resources.get() {
-                Some(meter) => meter.serve(call),
-                None => reject(call, &starting()),
-            },
+            roles::MEMBER_RESOURCES => self.resources.serve(call),
+            roles::MEMBER_LOGS => self.log_buffer.serve(call),
+            roles::APPLIED_GET | roles::APPLIED_PUT => self.last_applied.serve(call),
+            roles::CLIENTS_EXPORT | roles::CLIENTS_APPLY => clients::serve(call, self.ca.clone()),
             roles::MEMBER_LINKS => match self.cluster_state.get() {
                 Some(cluster_state) => respond(call, &cluster_state.links()),
                 None => reject(call, &starting()),
@@ -205,8 +210,8 @@ impl MemberService {
         node: Option<Arc<NodeService>>,
         credentials: Credentials,
         ca: CaHandle,
-        operators: OperatorRpc,
-        settings: SettingsRpc,
+        (operators, settings): (OperatorRpc, SettingsRpc),
+        (config, log_buffer): (&Config, LogBuffer),
         (desired, pieces): (Arc<Desired>, Option<Arc<PieceServer>>),
     ) -> Self {
         let gateway = OnceLock::new();
@@ -232,7 +237,9 @@ impl MemberService {
             records: OnceLock::new(),
             keepers: OnceLock::new(),
             files: FileWorker::default(),
-            resources: OnceLock::new(),
+            resources: ResourceMeter::new(config.data_dir()),
+            log_buffer,
+            last_applied: LastApplied::new(&state_directory(config)),
             calls: TaskTracker::new(),
         }
     }

@@ -178,6 +178,7 @@ fn version_to_push(version: u64) -> anyhow::Result<(Push, tempfile::TempDir)> {
         place: String::new(),
         validate: false,
         accept: true,
+        dry_run: false,
         name: PUSHED_MODEL.parse()?,
         version: Some(ModelVersion(version)),
         by: None,

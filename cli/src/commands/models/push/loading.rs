@@ -16,7 +16,7 @@ use crate::{
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a pushed version on a member.
-pub(super) enum LoadOutcome {
+pub(in crate::commands) enum LoadOutcome {
     /// The version accepts requests.
     Serving(Box<ModelInfo>),
     /// This newer version serves instead.
@@ -46,7 +46,7 @@ fn placement_problem(row: &MemberRow, name: &ModelName, version: ModelVersion) -
 
 /// Waits until a member serves the version, or until `member`, which received the upload, reports why it does not.
 /// Returns the serving member's name.
-pub(super) async fn wait_until_serving(
+pub(in crate::commands) async fn wait_until_serving(
     client: &Client,
     member: &str,
     name: &ModelName,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, ApiKeyRow};
+use lineside_certs::{API_KEY_LIFETIME, AccessRole, ApiKeyOrder, ApiKeyRow};
 use lineside_wire::{ClientPolicy, KeyLimit, KeyMethods, Quota, matches_pattern, method, time::unix_seconds};
 
 use super::{Auth, Caller, Who};
@@ -83,6 +83,14 @@ impl Delegation {
     /// The policy of a new key, as far as its request does not say otherwise: the caller's own.
     pub fn inherited(&self) -> ClientPolicy {
         self.own.clone().unwrap_or_default()
+    }
+
+    /// The methods of a new key in this role. It reads logs only if the caller may.
+    pub fn methods_of(&self, role: AccessRole) -> Vec<String> {
+        let (mut methods, logs) = (role.methods(), lineside_wire::gateway_method::LOGS_READ);
+        methods
+            .retain(|method| method != logs || self.own.as_ref().is_none_or(|own| own.methods.allows(logs)));
+        methods
     }
 
     /// Fills in the lifetime of a new key. Also returns its expiry, in seconds since 1970.

@@ -42,10 +42,12 @@ pub enum Permission {
     AllJobs,
     /// `stations.manage`: add, change and remove stations, test cameras, and teach.
     Stations,
+    /// `logs.read`: read the log of any member.
+    Logs,
 }
 
 impl Permission {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 19] = [
         Self::Infer,
         Self::Models,
         Self::Statistics,
@@ -64,6 +66,7 @@ impl Permission {
         Self::Keys,
         Self::AllJobs,
         Self::Stations,
+        Self::Logs,
     ];
 
     /// Returns the methods that the permission covers. A caller that may call one of them may call all.
@@ -87,6 +90,7 @@ impl Permission {
             Self::Keys => &[gateway_method::KEYS_MANAGE],
             Self::AllJobs => &[gateway_method::JOBS_ALL],
             Self::Stations => &[gateway_method::STATIONS_MANAGE],
+            Self::Logs => &[gateway_method::LOGS_READ],
         }
     }
 
@@ -112,7 +116,8 @@ impl Permission {
             | Self::Correct
             | Self::Keys
             | Self::AllJobs
-            | Self::Stations => true,
+            | Self::Stations
+            | Self::Logs => true,
             Self::Infer
             | Self::Models
             | Self::Statistics
@@ -126,7 +131,7 @@ impl Permission {
 }
 
 /// The actions that the web UI offers only to callers with the permission.
-pub(super) const UI_ACTIONS: [Permission; 12] = [
+pub(super) const UI_ACTIONS: [Permission; 13] = [
     Permission::Load,
     Permission::Unload,
     Permission::Cordon,
@@ -139,4 +144,5 @@ pub(super) const UI_ACTIONS: [Permission; 12] = [
     Permission::Keys,
     Permission::AllJobs,
     Permission::Stations,
+    Permission::Logs,
 ];
