@@ -205,6 +205,11 @@ address *args="": build
 capacity *args="": build
     tests/capacity/run {{args}}
 
+# `export`, `diff` and `apply`, also with kills, and the members' logs. Arguments go to pytest.
+[group("suites: cluster")]
+operations *args="": build
+    tests/operations/run {{args}}
+
 # The manual's examples, on machines in network namespaces. Needs root. Arguments go to pytest.
 [group("suites: manual")]
 manual *args="": build

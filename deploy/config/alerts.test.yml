@@ -280,6 +280,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="LinesideDiskFull"}', value: 1 }
 
+  - name: a model is busy for long, and another for a moment
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_diagnostics{severity="warning", about="capacity", model="weld"}', values: 1x9 stale }
+      - { series: 'lineside_diagnostics{severity="warning", about="capacity", model="part"}', values: _x3 1x2 stale }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="LinesideModelNearCapacity", model="weld"}', value: 1 }
+
   - name: a single machine needs no second CA host
     interval: 1m
     input_series:

@@ -255,6 +255,15 @@ groups:
           summary: "Records or their images are deleted early, or soon will be"
           description: "Where, and how long they are kept: lineside status"
 
+      # Every node that serves the model has its sessions busy for 80 % of the time.
+      - alert: LinesideModelNearCapacity
+        expr: max by (job, model) (lineside_diagnostics{about="capacity"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.model }} is near its capacity"
+          description: "Add a node, or raise its copies or instances. On which nodes: lineside status"
+
       - alert: LinesideJobStoreFull
         expr: max by (job) (lineside_diagnostics{about="job_store"}) > 0
         for: 5m
