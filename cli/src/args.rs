@@ -295,7 +295,6 @@ mod tests {
             ("serve", "lineside up"),
             ("start", "lineside up"),
             ("stop", "drain"),
-            ("logs", "journalctl"),
             ("teach", "lineside models teach"),
         ] {
             let text = message(&[word]);

@@ -23,7 +23,7 @@ export function view(node, query) {
   const level = Object.hasOwn(t.logLevels, query.level) ? query.level : "trace";
   const title = h("div", { key: "title", class: "title" }, h("h1", null, row ? t.logOf(labelOf(row, rows)) : t.log));
   if (!may("logs.read")) return [title, loginHint(t.logNeedsLogin)];
-  const log = resource(`logs ${node} ${level}`, EVERY, () => extend(log.data, node, level));
+  const log = resource(`logs ${node} ${level}`, EVERY, (_, before) => extend(before, node, level));
   /** @type {Line[]} */
   const lines = log.data?.lines ?? [];
   return [

@@ -10,12 +10,14 @@ const TIMEOUT = 30_000;
  *   release?: (data: any) => void}} Resource
  */
 
+/** Gets the data of the load before, if any. @typedef {(signal: AbortSignal, before: any) => Promise<any>} Load */
+
 /** @type {Map<string, Resource>} */
 const resources = new Map();
 
 /**
  * The resource with this key. It is loaded again after `everyMs`, and on a new connection, which may have another key.
- * @param {string} key @param {number} everyMs @param {(signal: AbortSignal) => Promise<any>} load @param {(data: any) => void} [release]
+ * @param {string} key @param {number} everyMs @param {Load} load @param {(data: any) => void} [release]
  */
 export function resource(key, everyMs, load, release) {
   const own = resources.get(key) ?? { loadedAt: 0, opened: 0, isUsed: true, release };
@@ -26,13 +28,13 @@ export function resource(key, everyMs, load, release) {
   return own;
 }
 
-/** @param {Resource} own @param {(signal: AbortSignal) => Promise<any>} load */
+/** @param {Resource} own @param {Load} load */
 async function refresh(own, load) {
   const loading = (own.loading = new AbortController());
   const timer = setTimeout(() => loading.abort(new Error("the gateway did not respond in time")), TIMEOUT);
   own.opened = link.opened;
   try {
-    const data = await load(loading.signal);
+    const data = await load(loading.signal, own.data);
     const unused = loading.signal.aborted ? data : own.data;
     if (unused) own.release?.(unused);
     if (!loading.signal.aborted) Object.assign(own, { data, error: undefined });

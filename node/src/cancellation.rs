@@ -60,6 +60,20 @@ struct State {
     /// The calls of the current run. Empty between runs, but keeps its allocation.
     running: Vec<RunningCall>,
     stopped: bool,
+    /// When the current run began.
+    begun: Option<Instant>,
+    /// The time of all earlier runs.
+    busy: Duration,
+}
+
+impl State {
+    fn new(stopper: Arc<dyn Stopper>, busy: Duration) -> Self {
+        Self { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false, begun: None, busy }
+    }
+
+    fn busy(&self) -> Duration {
+        self.busy + self.begun.map_or(Duration::ZERO, |begun| begun.elapsed())
+    }
 }
 
 /// A running call, alone or in a batch.
@@ -71,17 +85,25 @@ pub(crate) struct RunningCall {
 
 impl Slot {
     pub(crate) fn new(stopper: Arc<dyn Stopper>) -> Self {
-        Self(Mutex::new(State { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false }))
+        Self(Mutex::new(State::new(stopper, Duration::ZERO)))
     }
 
     /// Resets the slot for a replacement session.
     pub(crate) fn renew(&self, stopper: Arc<dyn Stopper>) {
-        *self.lock() = State { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false };
+        let mut state = self.lock();
+        *state = State::new(stopper, state.busy());
+    }
+
+    /// Returns how long runs have held the session, including the current run and aborted ones.
+    pub(crate) fn busy(&self) -> Duration {
+        self.lock().busy()
     }
 
     /// Registers the calls of a run, which may be aborted once all of them are cancelled or expired.
     pub(crate) fn begin(&self, running: impl IntoIterator<Item = RunningCall>) {
-        self.lock().running.extend(running);
+        let mut state = self.lock();
+        state.running.extend(running);
+        state.begun = Some(Instant::now());
     }
 
     /// Calls `run`, and meanwhile aborts a borrowed session together with the slot's own. Returns `None` if the run is
@@ -106,6 +128,7 @@ impl Slot {
     pub(crate) fn end(&self) -> bool {
         let mut state = self.lock();
         state.running.clear();
+        (state.busy, state.begun) = (state.busy(), None);
         let stopped = std::mem::take(&mut state.stopped);
         if stopped {
             state.stopper.reset();

@@ -26,7 +26,7 @@ use crate::{
     request::QueuedRequest,
     scheduler::{RequestSender, Scheduler},
     sequence::Sequences,
-    statistics::Counters,
+    statistics::{Counters, ModelUsage},
     thread_guard::{ThreadGuard, ThreadsEnded},
     warm_up::WarmUp,
     worker::{OnSessionLost, ReopenSession, Worker, WorkerResources},
@@ -59,6 +59,7 @@ pub(crate) struct Model {
     /// The number of cores that an inspection with this version reserves.
     pub(crate) line_cores: usize,
     cores: Arc<Cores>,
+    slots: Vec<Weak<Slot>>,
     fingerprint: OnceLock<String>,
     jobs: RequestSender,
     /// Dropped with the last worker.
@@ -86,6 +87,11 @@ pub(crate) struct WorkerContext {
 }
 
 impl Model {
+    pub(crate) fn usage(&self) -> ModelUsage {
+        let busy = self.slots.iter().filter_map(Weak::upgrade).map(|slot| slot.busy());
+        self.counters.usage(&self.id, busy.sum())
+    }
+
     /// Starts a thread for each session.
     ///
     /// # Errors
@@ -107,7 +113,7 @@ impl Model {
         }
         let own_slots: Vec<_> =
             ready.sessions.iter().map(|session| Arc::new(Slot::new(session.stopper()))).collect();
-        let slots = own_slots.iter().map(Arc::downgrade).collect();
+        let slots = Vec::from_iter(own_slots.iter().map(Arc::downgrade));
         let compute = (ready.info.threads, shares_cores(&ready.info.provider, &ready.settings.execution));
         let execution = ExecutionInfo::of(&ready.info);
         let cores = Arc::clone(&context.cores);
@@ -156,13 +162,14 @@ impl Model {
             counters: Arc::clone(&context.counters),
             queue: Arc::clone(&queue),
             scheduler: Arc::downgrade(&scheduler),
-            slots,
+            slots: slots.clone(),
             sequences: sequences.as_ref().map(Arc::downgrade),
         });
         let warm_up =
             ready.warm_up_time.map(|took| Arc::new(WarmUp::new(ready.settings.warmup.clone(), took)));
         Ok(Self {
             id,
+            slots,
             warm_up,
             serial: context.serial,
             signature: Arc::new(visible),

@@ -293,7 +293,7 @@ impl Node {
     #[must_use]
     pub fn usage(&self) -> Vec<ModelUsage> {
         let serving = self.service.node_state.loaded_models.serving();
-        serving.iter().map(|model| model.counters.usage(&model.id)).collect()
+        serving.iter().map(|model| model.usage()).collect()
     }
 
     /// Returns the canary versions of this node's rollouts in progress. [`Self::changed`] signals possible changes.

@@ -36,7 +36,7 @@ pub struct ModelUsage {
     pub name: ModelName,
     /// The model's version.
     pub version: ModelVersion,
-    /// The total time for which runs occupied a session.
+    /// The total time for which runs occupied a session. A reload resets it.
     pub busy: Duration,
     /// The number of successful calls.
     pub calls: u64,
@@ -79,8 +79,6 @@ pub(crate) struct Counters {
     last_ms: AtomicU64,
     rows: AtomicU64,
     runs: AtomicU64,
-    /// The time of all runs, also of those whose batch size has no entry in `sizes`.
-    busy: Sum,
     success: Sum,
     fail: Sum,
     queue: Sum,
@@ -187,7 +185,6 @@ impl Counters {
         self.runs.fetch_add(runs.len() as u64, Relaxed);
         self.last_ms.fetch_max(now_ms, Relaxed);
         for run in runs {
-            self.busy.add(run.input + run.infer + run.output);
             if let Some(size) = self.size(run.rows) {
                 size.input.add(run.input);
                 size.infer.add(run.infer);
@@ -196,16 +193,15 @@ impl Counters {
         }
     }
 
-    /// Returns the version's cumulative session time and queue delay.
-    pub(crate) fn usage(&self, id: &VersionId) -> ModelUsage {
-        let time = |ns: u64| Duration::from_nanos(ns);
+    /// Returns the version's cumulative queue delay, with the time for which its sessions were `busy`.
+    pub(crate) fn usage(&self, id: &VersionId, busy: Duration) -> ModelUsage {
         let Spent { count: calls, ns: waited } = self.queue.read();
         ModelUsage {
             name: id.name.clone(),
             version: id.version,
-            busy: time(self.busy.read().ns),
+            busy,
             calls,
-            waited: time(waited),
+            waited: Duration::from_nanos(waited),
             refused: self.rejected.load(Relaxed).saturating_add(self.expired.load(Relaxed)),
         }
     }
@@ -313,13 +309,6 @@ mod tests {
         let sizes: Vec<_> =
             read.batches.iter().map(|batch| (batch.batch_size, batch.compute_infer)).collect();
         assert_eq!(sizes, [(8, spent(1, 20)), (32, spent(1, 20))]);
-    }
-
-    #[test]
-    fn busy_time_counts_the_runs_of_every_batch_size() {
-        let counters = Counters::default();
-        counters.ran(&Vec::from_iter((1..=100).map(run)), 77);
-        assert_eq!(counters.usage(&id("weld")).busy, Duration::from_nanos(100 * 321));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 import pytest
 from users import User
 
-NAMED = {"records", "records.correct", "keys.manage", "jobs.all"}
+NAMED = {"records", "records.correct", "keys.manage", "jobs.all", "logs.read"}
 
 
 def test_neither_a_wildcard_nor_loopback_gives_an_operator_s_rights(press, with_key, operator):

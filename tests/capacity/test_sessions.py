@@ -24,7 +24,7 @@ def test_a_busy_model_shows_before_a_request_fails(tmp_path):
             press.call("/v2/models/slow-add/infer", request)
 
     with Cluster(tmp_path, ["slow-add"]) as cluster:
-        press, _ = cluster.add("press", "gateway"), cluster.add("weld", "node", {"LINESIDE__NODE__SLOTS": "1"})
+        press, _ = cluster.add("press", "gateway"), cluster.add("weld", "node", {"LINESIDE__NODE__SESSIONS": "1"})
         press.wait_for_models(["slow-add"])
         idle = press.wait_until(lambda: of_weld(press, "cpu_seconds_total"))
         assert 0 < of_weld(press, "memory_used_bytes") < of_weld(press, "memory_limit_bytes")

@@ -8,7 +8,7 @@ from cells import plant_with_cells
 from folders import RESULTS, Folder, camera, result, station
 from harness import TIMEOUT_S, copy_models, run
 
-TEAMS = {"press": ["--model", "m0*", "--quota", "1000 requests/day"], "weld": ["--model", "m1*", "--rate", "500"], "lab": []}
+TEAMS = {"press": ["--model", "m0*", "--quota", "requests=1000/day"], "weld": ["--model", "m1*", "--rate", "500"], "lab": []}
 
 
 def five_machines(plant):
@@ -16,7 +16,9 @@ def five_machines(plant):
     plant.add("office", "up", plant.machine())
     plant.add("server", "node", plant.machine())
     for number in 1, 2:
-        plant.add(f"cell{number}", "node", plant.cell(), "--label", "place=cell")
+        cell = plant.member(f"cell{number}", "node", plant.cell())
+        cell.settings["LINESIDE__MEMBER__LABELS"] = "place=cell"
+        cell.start()
     plant.wait_until(lambda: all(len(member.paths()) == 4 for member in plant.running()), 2 * TIMEOUT_S)
     return hub
 

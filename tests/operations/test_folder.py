@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 import shutil
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -179,3 +180,58 @@ def test_a_revision_on_hugging_face_is_downloaded_once(folder, press, tmp_path):
         hub.shutdown()
     press.command("export", tmp_path / "copy")
     assert "b" * 40 in (tmp_path / "copy/huggingface.toml").read_text() and not list((tmp_path / "copy").rglob("*.onnx"))
+
+
+def test_a_grace_period_ends_with_the_folder(folder, press):
+    folder.model("gauge", "Add")
+    old = folder.key("shop")
+    folder.apply()
+    new = press.command("keys", "rotate", "shop", "--grace", "7d")["key"]
+    press.command("export", folder.path, "--force")
+    assert not folder.diff() and result(press, "gauge", old) == 8
+    folder.write("clients.toml", re.sub(r"previous_.*\n", "", (folder.path / "clients.toml").read_text()))
+    assert folder.apply() == {"keys/shop": "update"}
+    assert [result(press, "gauge", key) for key in (old, new)] == [401, 8]
+
+
+def test_versions_that_clients_call_by_number_follow_the_folder(folder, press):
+    for name, versions in [("all", '"all"'), ("first", "[1]")]:
+        folder.write(f"models/{name}/model.toml", f"versions = {versions}\n")
+        folder.model(name, "Add")
+        folder.model(name, "Sub", version=2)
+    folder.apply()
+    assert [result(press, model) for model in ("all/versions/1", "all", "first")] == [8, 4, 8]
+    shutil.rmtree(folder.path / "models/all/2")
+    folder.apply("--prune")
+    press.wait_until(lambda: [result(press, model) for model in ("all/versions/1", "all/versions/2", "all")] == [8, 404, 8])
+
+    folder.model("all", "Mul")
+    assert "its files cannot change" in folder.rejection("--overwrite", "models/all")
+    folder.write("models/first/model.onnx", model_bytes("Mul"))
+    assert "model.onnx is beside its directory" in folder.rejection()
+
+
+def test_an_export_keeps_the_folder_s_canary_and_no_removed_label(tmp_path):
+    with Member(tmp_path, settings={"LINESIDE__MEMBER__LABELS": "line=4"}) as press:
+        folder = Folder(tmp_path / "plant", press)
+        folder.model("gauge", "Add")
+        folder.write("models/gauge/model.toml", 'rollout = "10% 30m"\n')
+        folder.write("settings.toml", 'gateway.deadline = "30s"\n')
+        folder.write("settings/line=4.toml", 'gateway.deadline = "10s"\n')
+        folder.apply()
+        folder.model("gauge", "Max")
+        (folder.path / "settings/line=4.toml").rename(folder.path / "settings/line=5.toml")
+        assert "label line=5" in folder.diff()["settings/line=5/gateway.deadline"]["conflict"]["reason"]
+        (folder.path / "settings/line=5.toml").unlink()
+        assert "as a canary" in press.run("apply", folder.path, "--prune").stdout
+        before = files(folder.path)
+        press.command("export", folder.path, "--force")
+        assert {path.name for path in files(folder.path).keys() - before.keys()} == {"lineside.lock", ".gitattributes"}
+        assert before.items() <= files(folder.path).items() and not folder.diff()
+
+
+def test_undo_skips_a_push_that_only_spelled_a_value_differently(press):
+    for value in "9s", "2s", "2000ms":
+        press.command("config", "set", f"gateway.deadline={value}")
+    press.command("config", "undo")
+    assert '"9s"' in (press.data_dir / "settings.toml").read_text()

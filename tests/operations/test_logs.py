@@ -35,6 +35,11 @@ def test_the_log_of_a_killed_node_is_read_and_followed_from_another_machine(tmp_
                 follower.kill()
         assert followed.read_text().count(f"{before[0]['time']} INFO  {before[0]['message']}") == 1
 
+        weld.stop()
+        (tmp_path / "wrong.toml").write_text("node.slotz = 3\n")
+        assert weld.run("node", "--config", tmp_path / "wrong.toml").returncode == 78
+        assert "node.slotz" in lines(weld, "--config", tmp_path / "wrong.toml")[-1]["message"]
+
 
 def test_only_the_right_itself_reads_the_log_which_has_no_secret(press):
     def read(*flags):

@@ -67,7 +67,7 @@ async function reservedAddress() {
 /** What a client without a key may do where keys are optional. */
 const GUEST = ["infer", "models.list", "models.get", "models.statistics", "cluster.*"];
 /** What the login of a member's start may do, which works through no proxy. */
-const OWNER = "* member.cordon member.undrain member.drain tokens.create requests.get upstreams.check repository.push records records.correct keys.manage jobs.all stations.manage".split(" ");
+const OWNER = "* member.cordon member.undrain member.drain tokens.create requests.get upstreams.check repository.push records records.correct keys.manage jobs.all logs.read stations.manage".split(" ");
 
 /** By a proxy's HOST:PORT, the key of requests and tabs that name none. @type {Map<string, string>} */
 export const guestKeys = new Map();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, resolve } from "node:path";
 import { after, test } from "node:test";
 
@@ -208,6 +208,19 @@ test("an operator creates a key, which works within its scope until it is revoke
   await until("the other gateway rejects the key", async () => (await gauge("weld", key)).status === 401);
 });
 
+test("an operator follows the log of another machine, whose markup stays text", async () => {
+  await visit("Machines");
+  await page.getByRole("link", { name: "Log of weld" }).click();
+  await page.getByRole("heading", { name: "Log of weld" }).waitFor();
+  await page.locator("main td code").first().waitFor();
+  const broken = join(cluster.home, "models/chain.toml");
+  writeFileSync(broken, `[[steps]]\n"${MARKUP}" = 1\n`);
+  await page.locator("main td code", { hasText: MARKUP }).first().waitFor();
+  rmSync(broken);
+  assert.equal(await page.locator("main img").count(), 0);
+  await shot(page, "operator-log");
+});
+
 test("a login link works once", async () => {
   const [printed, code] = /http:\/\/\S+(#code=\S+)/.exec(cluster.run("login"));
   const link = IS_PLANT ? `${cluster.http("press")}/${code}` : printed;
@@ -230,7 +243,7 @@ testOutsidePlant("who is not logged in is offered no change and sees no record",
     assert.ok([401, 403].includes((await http("press", `/v1/records${path}`)).status), path);
   }
   await logOut(page);
-  const views = [["overview", PIPELINE], ["parts", /log in/i], [`parts/${id}`, /log in/i], ["models", "gauge"], ["models/gauge", "Version 2"], ["machines", "weld"], ["keys", /log in/i]];
+  const views = [["overview", PIPELINE], ["parts", /log in/i], [`parts/${id}`, /log in/i], ["models", "gauge"], ["models/gauge", "Version 2"], ["machines", "weld"], ["logs", /log in/i], ["keys", /log in/i]];
   for (const [view, shown] of views) {
     await go(page, view);
     await page.locator(`main.${view.split("/")[0]}`).getByText(shown).first().waitFor();

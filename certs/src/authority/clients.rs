@@ -160,7 +160,7 @@ impl Draft<'_> {
         check_name(&key.name).map_err(|error| error.to_string())?;
         check_policy(policy, &API_KEY_METHODS)?;
         check_lifetime(expires.map(|end| Duration::from_secs(end.saturating_sub(now).max(1))))?;
-        let (mut lines, mut previous) = (Vec::new(), grant.previous);
+        let (mut lines, previous) = (Vec::new(), grant.previous.filter(|(_, end)| now < *end));
         let has_new_secret = match before {
             Some(StatedKey { grant: None, .. }) => return Err("it is revoked, and never returns".to_owned()),
             Some(before) if before.name != key.name => {
@@ -174,11 +174,10 @@ impl Draft<'_> {
                 );
                 if old.hash != *hash {
                     lines.push(line(Event::ApiKeyRotated));
-                } else if *old_expires != expires {
-                    previous = old.previous;
+                } else if (*old_expires, old.previous) != (expires, previous) {
                     lines.push(Line { reason: Some("expiry".to_owned()), ..line(Event::ApiKeyUpdated) });
                 }
-                (old.hash, *old_expires) != (*hash, expires)
+                (old.hash, *old_expires, old.previous) != (*hash, expires, previous)
             }
             None => {
                 let ((rate, burst), name) = (KeyLimit::to_whole(policy.limit), key.name.clone());

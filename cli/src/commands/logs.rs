@@ -52,8 +52,8 @@ pub(crate) struct LogsArgs {
 }
 
 fn level(text: &str) -> Result<LogLevel, &'static str> {
-    let wanted = text.trim_suffix("ing");
-    let found = LogLevel::ALL.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(wanted));
+    let text = text.to_lowercase();
+    let found = LogLevel::ALL.into_iter().find(|level| level.as_str() == text.trim_suffix("ing"));
     found.ok_or("expected error, warn, info, debug or trace")
 }
 
@@ -85,8 +85,9 @@ impl LogsArgs {
     }
 
     fn of_this_machine(&self) -> Outcome {
-        let directory =
-            self.connect.settings().clone().load(Vec::new())?.config.data_dir().join(log_buffer::DIRECTORY);
+        // Invalid settings may be why the member does not run.
+        let pushed = self.connect.settings().clone().config_source(Vec::new()).pushed();
+        let directory = pushed.directory().join(log_buffer::DIRECTORY);
         if !self.connect.is_local() || directory.try_exists().is_ok_and(|exists| !exists) {
             let why = "without a name, this reads the log in the data directory of a member on this machine";
             return Err(Failure::new(Exit::Usage, "name a member", why, "`lineside members` lists them"));

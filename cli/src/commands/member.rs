@@ -178,6 +178,10 @@ impl MemberArgs {
             Beginning::Usual
         });
         let outcome = start(config_source, roles, (self.exit_with_parent, no_init, join), beginning);
+        // Invalid settings end a start before the member opens its log.
+        if !is_in_use && pushed.directory().join(member::log_buffer::DIRECTORY).exists() {
+            log::BUFFER.open(pushed.directory());
+        }
         match &outcome {
             Ok(Shutdown::Graceful) => log::close(LogLevel::Info, "it has shut down"),
             Ok(Shutdown::Forced) => log::close(LogLevel::Warn, "it was stopped before its work had ended"),

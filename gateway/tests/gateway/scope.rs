@@ -379,8 +379,8 @@ async fn no_method_shows_a_scoped_key_another_model() {
             for response in [over_http, gateway.call(&gateway.scoped, method, &params).await] {
                 assert!(!names_hidden_model(&response.to_string(), model), "{method}: {response}");
                 let is_denied = response["error"]["data"]["name"] == "PERMISSION_DENIED";
-                let runs_foreign =
-                    model == Some(FOREIGN) || ["upstreams.check", "samples.install"].contains(&method);
+                let runs_foreign = model == Some(FOREIGN)
+                    || ["upstreams.check", "samples.install", "logs.read"].contains(&method);
                 let is_commissioning = commissioning::calls().iter().any(|(name, _)| *name == method);
                 assert_eq!(is_denied, runs_foreign || is_commissioning, "{method}: {response}");
                 assert!(foreign_id.is_none() || response["result"].is_null(), "{method}: {response}");

@@ -1,13 +1,13 @@
 //! The pushed settings as values instead of revisions: one layer for all members, and one for each label. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use lineside_station_camera::{holds_secret, redact};
 use lineside_wire::SettingsRevision;
 use toml::Value;
 
 use crate::{
-    PushHeader,
+    PushHeader, Settings,
     history::{removal, text_of},
     keys::{HIDDEN, KEYS},
     merge::entries,
@@ -57,6 +57,20 @@ impl Layers {
         layers.flat_map(|(to, layer)| {
             layer.iter().map(move |(key, value)| (to.as_deref(), key.as_str(), value))
         })
+    }
+
+    /// Whether both have the same entries, however their values are spelled.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        let read = |key: &str, value: &Option<Value>| {
+            let text = text(&[(key.to_owned(), Some(value.clone()?))].into());
+            Settings::load_file(Path::new(key), text.as_bytes()).ok().map(|settings| settings.config)
+        };
+        self.entries().count() == other.entries().count()
+            && self.entries().all(|(to, key, own)| {
+                other.get(to, key).is_some_and(|theirs| {
+                    own == theirs || read(key, own).is_some_and(|own| Some(own) == read(key, theirs))
+                })
+            })
     }
 
     /// Returns the value whose push takes an entry out of effect: that for all members, or else its removal.

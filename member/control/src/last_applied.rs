@@ -59,9 +59,7 @@ impl LastApplied {
                 done.map_err(|error| {
                     Fault::new(FaultCode::Internal, format!("cannot use state/{FILE}: {error}"))
                 })?
-                .ok_or_else(|| {
-                    Fault::new(FaultCode::InvalidRequest, "another `lineside apply` ran meanwhile")
-                })
+                .ok_or_else(|| Fault::new(FaultCode::InvalidRequest, "another apply ran meanwhile"))
             };
             match exchange.await {
                 Ok(Stored { counter, document }) => {

@@ -150,6 +150,15 @@ pub fn read(directory: &Path, query: &LogQuery) -> io::Result<LogPage> {
             }
         }
     }
+    // The files no longer reach back to the line that the reader saw last.
+    if let Some(&LogLine { cursor, at_ms, .. }) = lines.last()
+        && (1..oldest).contains(&query.after)
+        && query.tail.is_none()
+    {
+        let message =
+            "lines are missing here, because newer ones replaced them before they were read".to_owned();
+        lines.push(LogLine { cursor: cursor - 1, at_ms, level: LogLevel::Warn, message });
+    }
     lines.reverse();
     let mut bytes = 0;
     let end = lines.iter().position(|line| {

@@ -86,6 +86,18 @@ fn a_run_is_stopped_once_and_its_session_can_be_used_again() {
     assert_eq!(stopper.stops.load(Ordering::SeqCst), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_session_is_busy_while_its_run_lasts_also_if_that_is_stopped() {
+    let ((_, slot), second) = (slot(), Duration::from_secs(1));
+    slot.begin(running(Instant::now()));
+    tokio::time::advance(second).await;
+    assert_eq!(slot.busy(), second);
+    slot.poll(Instant::now());
+    assert!(slot.end());
+    tokio::time::advance(second).await;
+    assert_eq!(slot.busy(), second);
+}
+
 #[test]
 fn a_joined_run_is_stopped_when_the_last_of_its_callers_is_gone() {
     let (stopper, slot) = slot();

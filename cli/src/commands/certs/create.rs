@@ -113,7 +113,11 @@ impl AdminArgs {
     pub(super) fn run(self, format: Format) -> Outcome {
         let (out, lifetime) = (
             self.out.clone(),
-            self.expires.map_or("a day".to_owned(), |it| duration::display(it).to_string()),
+            match self.expires {
+                None => "a day".to_owned(),
+                Some(it) if it.as_secs() % 86_400 == 0 => format!("{}d", it.as_secs() / 86_400),
+                Some(it) => duration::display(it).to_string(),
+            },
         );
         let subject = self.create()?;
         print_identity(format, &subject, &out)?;

@@ -155,7 +155,7 @@ async fn undo(
     // A revision that only repeated the ones before it has nothing to undo.
     while let [before @ .., _] = &revisions[..]
         && !before.is_empty()
-        && Layers::of(before) == Layers::of(&revisions)
+        && Layers::of(before).is_equivalent(&Layers::of(&revisions))
     {
         revisions.pop();
         all.pop_last();

@@ -113,7 +113,7 @@ impl Apply<'_> {
                 output::abbreviated_list(&Vec::from_iter(left.map(|(_, change)| printable(&change.name))));
             let (made, all) = (done.ids.len(), plan.changes.len());
             output::note(format_args!(
-                "stopped after {made} of {all} changes; another run makes the rest: {left}"
+                "stopped after {made} of {all} changes; the next run goes on with {left}"
             ));
         }
         outcome.and(stored)?;
@@ -209,7 +209,9 @@ pub(super) async fn check_settings_and_clients(
     plan: &Plan,
 ) -> Result<(), Failure> {
     let (mut missing, mut rejection, mut general) = (BTreeSet::new(), Ok(()), Layer::new());
-    for (to, layer) in settings::pushes(plan, &folder.settings, &cluster.settings.all) {
+    let mut pushes = settings::pushes(plan, &folder.settings, &cluster.settings.all);
+    pushes.retain(|(to, _)| to.as_ref().is_none_or(|to| settings::has_running_member(&cluster.rows, to)));
+    for (to, layer) in pushes {
         let lacking = layer
             .iter()
             .filter(|(key, value)| value.as_ref().is_some_and(|it| layers::lacks_secret(key, it)));
@@ -285,7 +287,7 @@ fn changed_meanwhile(name: &str) -> Failure {
 
 /// Waits until no member is in the middle of a push, such as that of a run that was killed. Returns the members.
 async fn wait_for_other_push(client: &Client) -> Result<Vec<MemberRow>, Failure> {
-    let (deadline, mut is_told) = (Instant::now() + OTHER_PUSH_TIMEOUT, false);
+    let (start, mut is_told) = (Instant::now(), false);
     loop {
         let rows = members(client).await?.members;
         let states =
@@ -295,13 +297,13 @@ async fn wait_for_other_push(client: &Client) -> Result<Vec<MemberRow>, Failure>
             return Ok(rows);
         };
         let why = format!("{} is in the middle of a push of settings", printable(&busy.name));
-        if deadline <= Instant::now() {
+        if OTHER_PUSH_TIMEOUT <= start.elapsed() {
             return Err(Failure::new(Exit::Failure, "the run cannot go on", why, "see `lineside status`"));
         }
-        if !std::mem::replace(&mut is_told, true) {
+        if Duration::from_secs(2) <= start.elapsed() && !std::mem::replace(&mut is_told, true) {
             output::note(format_args!("waiting: {why}; one that was interrupted ends after 30 s"));
         }
-        sleep(Duration::from_millis(250)).await;
+        sleep(Duration::from_millis(100)).await;
     }
 }
 

@@ -139,7 +139,7 @@ impl Table {
         Ok((self.name.clone(), node, self.policy(ClientPolicy::default())?))
     }
 
-    /// The fields that tell two states apart. The previous secret ends by itself, and so does not.
+    /// The fields that tell two states apart. A grace period ends by itself, which is no conflict.
     fn fields(self) -> Fields {
         let table = Self { id: None, previous_hash: None, previous_expires: None, ..self };
         flatten("", &Value::try_from(table).expect("it has only TOML's types"))
@@ -184,6 +184,16 @@ fn certificate_item(StatedCertificate { node, name, policy }: &StatedCertificate
         Id::Certificate(*node),
         Item::new(format!("certificates/{name}"), Table::of_policy(name, policy).fields()),
     )
+}
+
+/// Describes the previous secret of a key, while that is valid.
+fn grace_period(key: &StatedKey, now: u64) -> Fields {
+    let previous = key.grant.as_ref().and_then(|grant| grant.previous);
+    let previous = previous.map(|(hash, end)| (hash, end.min(key.expires.unwrap_or(end))));
+    let fields = previous.filter(|(_, end)| now < *end).map(|(hash, end)| {
+        [("previous_hash", hash.to_string()), ("previous_expires", time::text(end.saturating_mul(1000)))]
+    });
+    fields.into_iter().flatten().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 fn is_expired(key: &StatedKey, now: u64) -> bool {
@@ -283,9 +293,18 @@ impl FolderClients {
         (wanted, live)
     }
 
-    /// Adds the rules of revocations and certificates to a plan.
-    pub(super) fn refine(&self, plan: &mut Plan, live: &Clients) {
+    /// Adds the rules of grace periods, revocations and certificates to a plan.
+    pub(super) fn refine(&self, plan: &mut Plan, live: &Clients, now: u64) {
         for key in &self.keys {
+            let own =
+                live.keys.iter().find(|own| own.id == key.id && own.grant.is_some() && key.grant.is_some());
+            if let Some([old, new]) = own.map(|own| [own, key].map(|it| grace_period(it, now)))
+                && old != new
+            {
+                let change = plan.add(&Id::Key(key.id));
+                change.old.extend(old);
+                change.new.extend(new);
+            }
             let Some(change) = plan.changes.get_mut(&Id::Key(key.id)) else { continue };
             if key.grant.is_none() {
                 change.conflict = None;
@@ -305,9 +324,11 @@ impl FolderClients {
         }
         for (name, node, _) in &self.certificates {
             if !live.certificates.iter().any(|it| it.name == *name && node.is_none_or(|id| id == it.node)) {
-                let why = "no client has this certificate: issue it with `lineside token create --role client --name`, \
-                           and apply again";
-                plan.kept.insert(format!("certificates/{name}"), why.to_owned());
+                let why = format!(
+                    "no client has this certificate: issue it with `lineside token create --role client --name {name}`, \
+                     and apply again"
+                );
+                plan.kept.insert(format!("certificates/{name}"), why);
             }
         }
     }

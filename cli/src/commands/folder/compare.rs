@@ -44,8 +44,10 @@ pub(super) async fn plan(
     // An older version stays for a rollback. Only one whose directory was deleted is removed by itself.
     base.items.retain(|id, _| match id {
         Id::Version(name, version) if !wanted.contains_key(id) => {
-            folder.models.versions.get(name).is_some_and(|all| !all.contains(version))
-                && cluster.models.highest(name).is_some_and(|(highest, _)| *version < highest)
+            let model = Id::Model(name.clone());
+            let is_replaced = cluster.models.highest(name).is_some_and(|(highest, _)| *version < highest)
+                || wanted.get(&model) != live.get(&model);
+            is_replaced && folder.models.versions.get(name).is_some_and(|all| !all.contains(version))
         }
         _ => true,
     });
@@ -62,7 +64,8 @@ pub(super) async fn plan(
     }
     let mut plan = Plan::new(wanted, live, base.items, options);
     settings::refine(&mut plan, &folder.settings, &cluster.settings, &cluster.rows);
-    folder.clients.refine(&mut plan, &cluster.clients);
+    settings::require_members(&mut plan, &cluster.rows);
+    folder.clients.refine(&mut plan, &cluster.clients, unix_seconds(wall_clock()));
     for model in &folder.models.list {
         Box::pin(refine_model(client, cluster, model, &mut plan)).await;
     }
@@ -172,7 +175,8 @@ async fn refine_model(client: &Client, cluster: &Cluster, model: &Model, plan: &
         (change.old, change.new) = (old, local_fields(model));
         if matches!(id, Id::Version(..)) && change.action == Action::Update {
             change.conflict = Some(Conflict::lasting(format!(
-                "version {} is used by its number, so its files cannot change: add the new ones as version {}",
+                "version {} is used by its number, so its files cannot change, nor those beside its directory: put the \
+                 new files and settings into the directory of a version {}",
                 model.version,
                 cluster.models.next_number(name)
             )));

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context as _, bail};
@@ -12,7 +13,8 @@ use lineside_distribution::Manifest;
 use lineside_member::config::layers::{self, Layer, Layers};
 use lineside_node::LegacyModels;
 use lineside_wire::{
-    ContentHash, ModelName, ModelVersion, display::printable, time::unix_seconds, wall_clock,
+    ContentHash, MemberRow, MemberState, ModelName, ModelVersion, UsedModel, display::printable,
+    time::unix_seconds, wall_clock,
 };
 use serde_json::json;
 
@@ -23,8 +25,8 @@ use super::{
     cluster::{self, Cluster},
     compare::{self, live_steps},
     layout::{CLIENTS, ENTRIES, Folder, HUB, LOCK, MODELS, settings_file},
-    models::{Content, fingerprint_of},
-    plan::Known,
+    models::{Content, fingerprint_of, is_unused},
+    plan::{Id, Known},
     settings,
 };
 use crate::{
@@ -33,6 +35,12 @@ use crate::{
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Format, Progress},
 };
+
+/// How long a member that has just started gets to share its models.
+const SHARING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Keeps git from changing the line ends, and with them the content, of a model.
+const GIT_ATTRIBUTES: &str = "models/** -text\n";
 
 type Versions = BTreeMap<ModelVersion, ContentHash>;
 
@@ -57,12 +65,13 @@ pub(super) async fn run(
     before: Option<Folder>,
     format: Format,
 ) -> Outcome {
+    crate::commands::models::versions::wait(client, SHARING_TIMEOUT, has_shared_all).await?;
     let cluster = Box::pin(Cluster::fetch(client)).await?;
     let known =
         cluster.record.base(client.cluster(), before.as_ref().and_then(|folder| folder.lock.as_ref()));
     let export = Export { client, cluster: &cluster, directory, before: before.as_ref(), known };
     let (models, what) =
-        (select(&cluster), format!("the cluster was not exported to {}", directory.display()));
+        (export.select(), format!("the cluster was not exported to {}", directory.display()));
     let written = Box::pin(export.models(&models, format)).await.and_then(|()| export.texts());
     written.or_fail(
         Exit::Failure,
@@ -97,37 +106,33 @@ pub(super) async fn run(
     Ok(Exit::Ok)
 }
 
-/// Selects the versions that serve or are pinned. A canary has yet to prove itself.
-fn select(cluster: &Cluster) -> BTreeMap<ModelName, Versions> {
-    let pins = settings::uses(&cluster.settings.all);
-    let pins = Vec::from_iter(
-        pins.iter().map(|(_, used)| used).chain(live_steps(&cluster.rows).map(|(_, used)| used)),
-    );
-    let mut models = cluster.models.versions.clone();
-    for (name, versions) in &mut models {
-        let own = Vec::from_iter(listed(&cluster.rows, name).map(|(_, own)| own));
-        let serves =
-            |version| own.iter().any(|it| it.version == version && it.takes_requests() && it.is_stable());
-        let (highest, has_any) =
-            (versions.keys().last().copied(), versions.keys().any(|version| serves(*version)));
-        versions.retain(|version, _| {
-            serves(*version)
-                || pins.iter().any(|used| used.name == *name && used.version == Some(*version))
-                || Some(*version) == highest && (!has_any || own.iter().all(|it| it.version != *version))
-        });
-    }
-    models
+/// Whether the members that share models have listed all that they serve.
+fn has_shared_all(rows: &[MemberRow]) -> bool {
+    let is_done = |MemberState { shared, models, .. }: &MemberState| {
+        let Some(shared) = shared else { return true };
+        let mut serving = models.iter().filter(|it| it.takes_requests());
+        serving.all(|own| shared.copies.iter().any(|it| (&it.name, it.version) == (&own.name, own.version)))
+    };
+    cluster::alive(rows).flat_map(|row| &row.member).all(is_done)
+}
+
+/// Lists the models that serve, and whose files no member offers.
+fn unshared(cluster: &Cluster) -> impl Iterator<Item = &ModelName> {
+    let listed = cluster::alive(&cluster.rows).flat_map(|row| &row.member).flat_map(|member| &member.models);
+    listed
+        .filter(|it| it.takes_requests() && !cluster.models.versions.contains_key(&it.name))
+        .map(|it| &it.name)
 }
 
 /// Names the models that the folder lacks.
 fn left_out(cluster: &Cluster, models: &BTreeMap<ModelName, Versions>) -> BTreeSet<String> {
-    let listed = cluster::alive(&cluster.rows).flat_map(|row| &row.member).flat_map(|member| &member.models);
-    let unshared = listed.filter(|it| it.takes_requests() && !models.contains_key(&it.name));
-    let unshared = unshared.map(|it| format!("{}, which no member shares (node.share)", it.name));
+    let unshared = unshared(cluster).map(|name| format!("{name}, which no member shares (node.share)"));
     let unproven = models.iter().filter_map(|(name, versions)| {
         let (highest, _) =
             cluster.models.highest(name).filter(|(highest, _)| !versions.contains_key(highest))?;
-        Some(format!("{name} version {highest}, which is a canary or does not serve"))
+        Some(format!(
+            "{name} version {highest}, which is a canary or does not serve: export again once it serves"
+        ))
     });
     unshared.chain(unproven).collect()
 }
@@ -159,6 +164,42 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
+    /// Selects the versions that serve or are pinned. A canary has yet to prove itself, unless it is the folder's own.
+    fn select(&self) -> BTreeMap<ModelName, Versions> {
+        let (cluster, pins) = (self.cluster, self.pins());
+        let (wanted, live) =
+            self.before.map(|it| compare::items(it, cluster, &self.known)).unwrap_or_default();
+        let mut models = cluster.models.versions.clone();
+        for (name, versions) in &mut models {
+            let (id, own) =
+                (Id::Model(name.clone()), Vec::from_iter(listed(&cluster.rows, name).map(|(_, it)| it)));
+            let serves =
+                |version| own.iter().any(|it| it.version == version && it.takes_requests() && it.is_stable());
+            let (highest, has_any) =
+                (versions.keys().last().copied(), versions.keys().any(|version| serves(*version)));
+            let is_stated = wanted.get(&id).is_some_and(|item| live.get(&id) == Some(item));
+            let is_under_way = is_stated && !highest.is_some_and(serves);
+            versions.retain(|version, _| {
+                let is_highest = Some(*version) == highest;
+                pins.iter().any(|used| used.name == *name && used.version == Some(*version))
+                    || if is_under_way {
+                        is_highest || wanted.contains_key(&Id::Version(name.clone(), *version))
+                    } else {
+                        serves(*version)
+                            || is_highest && (!has_any || own.iter().all(|it| it.version != *version))
+                    }
+            });
+        }
+        models
+    }
+
+    /// Lists the versions that stations and pipelines use by their numbers.
+    fn pins(&self) -> Vec<UsedModel> {
+        let of_settings = settings::uses(&self.cluster.settings.all).into_iter().map(|(_, used)| used);
+        let all = of_settings.chain(live_steps(&self.cluster.rows).map(|(_, used)| used.clone()));
+        all.filter(|used| used.version.is_some()).collect()
+    }
+
     fn alias(&self, name: &ModelName, content: ContentHash) -> Option<&Alias> {
         self.known.aliases.get(name)?.get(&content)
     }
@@ -180,18 +221,18 @@ impl Export<'_> {
     }
 
     fn is_pinned(&self, name: &ModelName) -> bool {
-        let pins = settings::uses(&self.cluster.settings.all);
-        let mut all =
-            pins.iter().map(|(_, used)| used).chain(live_steps(&self.cluster.rows).map(|(_, used)| used));
-        all.any(|used| used.name == *name && used.version.is_some())
+        self.pins().iter().any(|used| used.name == *name)
     }
 
     /// Downloads the models that the folder lacks. Only then do they replace those that it had.
     async fn models(&self, models: &BTreeMap<ModelName, Versions>, format: Format) -> anyhow::Result<()> {
         fs::create_dir_all(self.directory)?;
         let staging = tempfile::Builder::new().prefix(".export-").tempdir_in(self.directory)?;
-        let (mut progress, mut sources, mut kept) =
-            (Progress::start(format == Format::Json), toml::Table::new(), Vec::new());
+        let (mut progress, mut sources, mut kept) = (
+            Progress::start(format == Format::Json),
+            toml::Table::new(),
+            Vec::from_iter(unshared(self.cluster)),
+        );
         for (name, versions) in models {
             let source =
                 versions.values().next().and_then(|content| self.alias(name, *content)?.source.clone());
@@ -261,6 +302,7 @@ impl Export<'_> {
             // The files beside the versions are the highest one's. A lower one with other files has them in its directory.
             let is_apart = *of_highest.get_or_insert_with(|| shared(&manifest)) != shared(&manifest);
             let mut files = Vec::from_iter(&manifest.document().files);
+            files.retain(|file| !is_unused(&file.path, manifest.document().files.iter().map(|it| &it.path)));
             files.sort_by_key(|file| file.path.starts_with("version/"));
             for file in files.into_iter().filter(|file| !is_on_hub || file.path == "model.toml") {
                 let path = match file.path.strip_prefix("version/") {
@@ -302,10 +344,18 @@ impl Export<'_> {
             let hide = |(key, value): (&String, &Option<_>)| {
                 (key.clone(), value.clone().map(|it| layers::without_secret(key, it)))
             };
-            let layer: Layer = live.get(to).into_iter().flatten().map(hide).collect();
+            // A label's value that was removed is left as the value for all members.
+            let is_own = |(key, value): &(&String, &Option<_>)| {
+                to.is_none()
+                    || self.cluster.settings.all.get(None, key) != Some(value)
+                    || self.before.is_some_and(|it| it.settings.get(to.as_deref(), key).is_some())
+            };
+            let layer: Layer = live.get(to).into_iter().flatten().filter(is_own).map(hide).collect();
             let is_equal = before.and_then(|before| before.get(to)) == Some(&layer);
             self.write(&settings_file(to.as_deref()), &layers::text(&layer), is_equal)?;
         }
+        let attributes = Path::new(".gitattributes");
+        self.write(attributes, GIT_ATTRIBUTES, self.directory.join(attributes).exists())?;
         let clients = FolderClients::of(&self.cluster.clients, unix_seconds(wall_clock()));
         self.write(
             Path::new(CLIENTS),

@@ -53,9 +53,8 @@ impl Folder {
         for (name, path) in entries(directory)? {
             let meant = spelling::closest(&name.to_lowercase(), ENTRIES, |_| 2).is_some()
                 || ENTRIES.iter().any(|known| known.contains('.') && name.starts_with(known))
-                || path
-                    .extension()
-                    .is_some_and(|it| it == "toml" || it == "onnx" || it == "gguf" || it == "wasm");
+                || path.extension().is_some_and(|it| it == "toml")
+                || is_model_file(&path);
             if meant && !ENTRIES.contains(&name.as_str()) {
                 return Err(invalid(
                     &path,
@@ -79,6 +78,10 @@ impl Folder {
     pub(super) fn is_empty(&self) -> bool {
         self.settings.0.is_empty() && self.clients.is_empty() && self.models.list.is_empty()
     }
+}
+
+pub(super) fn is_model_file(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "onnx" || it == "gguf" || it == "wasm")
 }
 
 fn read_settings(directory: &Path) -> Result<Layers, Failure> {
@@ -109,13 +112,13 @@ pub(super) fn settings_file(to: Option<&str>) -> PathBuf {
     })
 }
 
-/// Lists a directory without its hidden entries, by name.
+/// Lists a directory without its hidden entries and its README, by name.
 fn entries(directory: &Path) -> Result<Vec<(String, PathBuf)>, Failure> {
     let all = fs::read_dir(directory).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let all = all.map_err(|error| invalid(directory, error))?.into_iter();
     let mut all =
         Vec::from_iter(all.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path())));
-    all.retain(|(name, _)| !name.starts_with('.'));
+    all.retain(|(name, _)| !name.starts_with('.') && !name.starts_with("README"));
     all.sort();
     Ok(all)
 }

@@ -12,7 +12,7 @@ use lineside_node::{StatedRepository, VersionId};
 use lineside_wire::{ContentHash, ModelName, ModelVersion, UsedModel};
 
 use super::{
-    layout::{HUB, MODELS, invalid, text},
+    layout::{HUB, MODELS, invalid, is_model_file, text},
     plan::{Id, fingerprint},
 };
 use crate::exit::Failure;
@@ -60,6 +60,12 @@ impl Files {
     }
 }
 
+/// Whether a path of a manifest is a model file beside the directory of a version that has its own.
+pub(super) fn is_unused<'a>(path: &str, all: impl IntoIterator<Item = &'a String>) -> bool {
+    let is_model = |path: &str| is_model_file(Path::new(path)) && !path.contains('/');
+    is_model(path) && all.into_iter().any(|other| other.strip_prefix("version/").is_some_and(is_model))
+}
+
 pub(super) fn fingerprint_of(content: ContentHash) -> String {
     content.to_string()[..24].to_owned()
 }
@@ -88,8 +94,10 @@ impl FolderModels {
             ));
         }
         let mut wanted = Vec::new();
-        for name in models.versions.keys() {
-            let selected = repository.selected(name).into_iter().rev().map(Some);
+        for (name, all) in &mut models.versions {
+            let selected = repository.selected(name);
+            all.retain(|version| selected.last().is_none_or(|highest| version <= highest));
+            let selected = selected.into_iter().rev().map(Some);
             wanted.extend(
                 [None].into_iter().chain(selected).map(|version| UsedModel { name: name.clone(), version }),
             );
@@ -159,6 +167,11 @@ impl FolderModels {
             return Err(unusable("its steps lead back to it".to_owned()));
         }
         let found = repository.version(&id).map_err(|why| unusable(why.to_string()))?;
+        if let Some(file) = found.files.keys().find(|path| is_unused(path, found.files.keys())) {
+            return Err(unusable(format!(
+                "{file} is beside its directory, and would not be used: move it into one"
+            )));
+        }
         let files = Files::of(found.files).map_err(|error| unusable(error.to_string()))?;
         let steps =
             Vec::from_iter(found.steps.into_iter().map(|(name, version)| UsedModel { name, version }));

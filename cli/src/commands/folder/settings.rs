@@ -9,7 +9,10 @@ use lineside_member::config::{
 use lineside_wire::{MemberRow, ModelVersion, UsedModel, is_selected};
 use toml::Value;
 
-use super::plan::{Base, Conflict, Fields, Id, Item, Items, Plan, fingerprint, flatten};
+use super::{
+    cluster::alive,
+    plan::{Action, Base, Conflict, Fields, Id, Item, Items, Known, Plan, fingerprint, flatten},
+};
 use crate::commands::config::history::InForce;
 
 /// The only secret that the cluster makes itself.
@@ -54,6 +57,12 @@ pub(super) fn refine(plan: &mut Plan, folder: &Layers, live: &InForce, rows: &[M
     {
         // Machines that join would reject it.
         plan.add(&id(to, key)).old.insert("signature".to_owned(), "no longer valid".to_owned());
+    }
+    // To state what was left of a removed entry is to create it.
+    for (to, key, _) in live.all.entries().filter(|(to, key, value)| **value == live.all.cleared(*to, key)) {
+        if plan.wanted.contains_key(&id(to, key)) {
+            plan.base.entry(id(to, key)).or_insert(Known { created: true, ..Known::default() });
+        }
     }
     for (to, key, _) in live.all.entries().filter(|(_, key, _)| !key.contains('.')) {
         if folder.get(to, key).is_none()
@@ -102,6 +111,26 @@ pub(super) fn refine(plan: &mut Plan, folder: &Layers, live: &InForce, rows: &[M
                 Some(Conflict::lasting(format!("{other} has another value, and a member has both labels")));
         }
     }
+}
+
+/// Holds back the changes for labels that no running member has.
+pub(super) fn require_members(plan: &mut Plan, rows: &[MemberRow]) {
+    for (id, change) in plan.changes.clone() {
+        let Id::Setting(Some(to), _) = &id else { continue };
+        if has_running_member(rows, to) {
+            continue;
+        }
+        let why = format!("only a running member with the label {to} can take this push: start one");
+        match change.action {
+            Action::Remove if change.conflict.is_some() => {}
+            Action::Remove => plan.keep(&id, why),
+            Action::Create | Action::Update => plan.add(&id).conflict = Some(Conflict::lasting(why)),
+        }
+    }
+}
+
+pub(super) fn has_running_member(rows: &[MemberRow], label: &str) -> bool {
+    alive(rows).flat_map(|row| &row.member).any(|member| is_selected(Some(label), &member.labels))
 }
 
 /// Returns the entries that a plan changes in one layer. A secret that neither side has stays a placeholder.

@@ -25,7 +25,7 @@ pub enum AskError {
     UnknownMember(NodeId),
     /// The call timed out. For a job submission, this also covers a connection lost after sending: in both cases the
     /// job may have been accepted.
-    #[error("no response within {within:?}")]
+    #[error("no response within {within:.0?}")]
     Late {
         /// The timeout.
         within: Duration,

@@ -124,7 +124,10 @@ impl Delegation {
     /// # Errors
     /// The key's rights exceed the caller's.
     pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), Excess> {
-        self.check_rights(&row.policy)?;
+        // A role is the same with and without this method.
+        let mut policy = row.policy.clone();
+        policy.methods.patterns.retain(|method| method != lineside_wire::gateway_method::LOGS_READ);
+        self.check_rights(&policy)?;
         // A login is shorter than nearly every key, and must be able to revoke one that leaked.
         let own_expiry = self.own_expiry.filter(|_| !self.is_login);
         if own_expiry.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
