@@ -4,15 +4,20 @@ mod buffer;
 
 use std::{
     io::{self, IsTerminal as _, Write},
-    sync::{Arc, LazyLock, OnceLock},
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use lineside_gateway::LogControl;
 use lineside_member::log_buffer::LogBuffer;
 use lineside_wire::logs::LogLevel;
 use parking_lot::Mutex;
+use tracing::Level;
 use tracing_subscriber::{
-    EnvFilter, Registry, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
+    EnvFilter, Registry, fmt::writer::MakeWriterExt as _, layer::SubscriberExt as _, reload,
+    util::SubscriberInitExt as _,
 };
 
 use crate::{
@@ -25,6 +30,9 @@ static LOG: OnceLock<Arc<Control>> = OnceLock::new();
 
 /// The lines for `lineside logs`. They are stored only if this process runs a member.
 pub(crate) static BUFFER: LazyLock<LogBuffer> = LazyLock::new(LogBuffer::default);
+
+/// Whether stderr gets only warnings and errors.
+static IS_QUIET: AtomicBool = AtomicBool::new(false);
 
 /// Stores how a member's process ends.
 pub(crate) fn close(level: LogLevel, why: &str) {
@@ -42,7 +50,9 @@ pub(crate) fn start(log: &Log) {
         LogFormat::Human => true,
         LogFormat::Json => false,
     };
-    let lines = tracing_subscriber::fmt::layer().with_writer(|| Lossy(io::stderr()));
+    let stderr =
+        (|| Lossy(io::stderr())).with_filter(|line| !IS_QUIET.load(Relaxed) || *line.level() <= Level::WARN);
+    let lines = tracing_subscriber::fmt::layer().with_writer(stderr);
     let all = tracing_subscriber::registry().with(filter).with(buffer::BufferLayer(BUFFER.clone()));
     let started = if human {
         all.with(lines.with_ansi(output::colours(terminal)).with_target(false)).try_init()
@@ -62,24 +72,16 @@ fn filter(directives: &str) -> Result<EnvFilter, tracing_subscriber::filter::Par
     EnvFilter::try_new(format!("notify=error,quinn_udp=error,lapin=off,krafka=off,{directives}"))
 }
 
-/// Logs only warnings and errors until the startup banner, so that routine lines do not bury its instructions. Applies
+/// Prints only warnings and errors until the startup banner, so that routine lines do not bury its instructions. Applies
 /// only on a terminal, and at the default level.
 pub(crate) fn suppress_until_banner(log: &Log) {
-    let is_default = log.level == Config::default().log.level;
-    if let Some(control) = LOG.get().filter(|_| is_default && io::stderr().is_terminal()) {
-        control.apply(STARTUP_DIRECTIVES);
-    }
+    IS_QUIET.store(log.level == Config::default().log.level && io::stderr().is_terminal(), Relaxed);
 }
 
-/// Restores the configured level after [`suppress_until_banner`].
+/// Ends [`suppress_until_banner`].
 pub(crate) fn resume() {
-    if let Some(control) = LOG.get() {
-        control.apply(&control.level());
-    }
+    IS_QUIET.store(false, Relaxed);
 }
-
-/// The directives until the startup banner.
-const STARTUP_DIRECTIVES: &str = "warn";
 
 /// Returns the control of this process's log, once logging has started.
 pub(crate) fn control() -> Option<Arc<Control>> {
@@ -90,16 +92,6 @@ pub(crate) fn control() -> Option<Arc<Control>> {
 pub(crate) struct Control {
     filter: reload::Handle<EnvFilter, Registry>,
     level: Mutex<String>,
-}
-
-impl Control {
-    /// Applies these directives, without changing the level that is reported.
-    fn apply(&self, directives: &str) {
-        if let Ok(filter) = filter(directives) {
-            // This fails only without a subscriber, when nothing is logged anyway.
-            drop(self.filter.reload(filter));
-        }
-    }
 }
 
 impl LogControl for Control {
