@@ -40,7 +40,7 @@ class Plant:
             shutil.rmtree(self.folder.path / "models" / name)
 
     def set_setting(self):
-        key = self.rng.choice(["gateway.deadline", "jobs.keep_results"])
+        key = self.rng.choice(["gateway.deadline", "jobs.run_max"])
         if self.settings.pop(key, None) is None or self.rng.randrange(3):
             self.settings[key] = f"{self.rng.randrange(41, 59)}s"
         self.folder.write("settings.toml", "".join(f'{key} = "{value}"\n' for key, value in self.settings.items()))
@@ -58,10 +58,11 @@ class Plant:
 
     def is_served_by(self, gateway):
         pushed = gateway.data_dir / "settings.toml"
+        # After ten invalid keys, an address gets 429.
         return (
             all(result(gateway, name) == self.models.get(name, 404) for name in MODELS)
             and all(result(gateway, "untouched", key) == 8 for key in self.keys.values())
-            and all(result(gateway, "untouched", key) == 401 for key in self.ended_keys[-2:])
+            and all(result(gateway, "untouched", key) in (401, 429) for key in self.ended_keys)
             and sorted(re.findall(r'"(\d+s)"', pushed.read_text() if pushed.exists() else "")) == sorted(self.settings.values())
         )
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use lineside_node::{Capabilities, LegacyModels, Node, yield_to_the_network};
 use lineside_wire::{
     ContentHash, Empty, Fault, FaultCode, HeldPieces, ManifestParams, ModelManifest, ModelName, ModelVersion,
     OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
-    RollbackResult, decode_part, method,
+    RollbackResult, decode_part, fnv1a, method,
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -165,6 +165,8 @@ pub struct PieceServer {
     requests: mpsc::Sender<Request>,
     /// The pushes in progress. Several can have the same content, under different names or versions.
     offered: Mutex<Vec<Arc<Fetching>>>,
+    /// A lock for each content whose offer is being handled.
+    offering: Mutex<BTreeMap<u64, Weak<tokio::sync::Mutex<()>>>>,
     sources: ArcSwap<BTreeMap<ContentHash, VersionSource>>,
     pub(super) desired: Arc<Desired>,
     /// Set once the member has joined.
@@ -191,6 +193,7 @@ impl PieceServer {
             legacy_models,
             requests,
             offered: Mutex::default(),
+            offering: Mutex::default(),
             sources: ArcSwap::default(),
             desired,
             known_bad: OnceLock::new(),
@@ -336,6 +339,8 @@ impl PieceServer {
         followers: &[Follower],
     ) -> Result<OfferResult, Fault> {
         let (manifest, is_forced) = (ModelManifest::from_payload(payload)?, !params.validate);
+        // Pushes of one content share its files, which the first to end moves or deletes.
+        let _turn = self.lock_of(payload).lock_owned().await;
         loop {
             let request = |answer| Request::Offer {
                 params: params.clone(),
@@ -356,6 +361,15 @@ impl PieceServer {
                 }
             }
         }
+    }
+
+    fn lock_of(&self, manifest: &[u8]) -> Arc<tokio::sync::Mutex<()>> {
+        let mut all = self.offering.lock();
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let known = all.entry(fnv1a(manifest)).or_default();
+        let lock = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&lock);
+        lock
     }
 
     async fn replay(
