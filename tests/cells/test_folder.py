@@ -7,6 +7,7 @@ import pytest
 from cells import plant_with_cells
 from folders import RESULTS, Folder, camera, result, station
 from harness import TIMEOUT_S, copy_models, run
+from harness.patient import PATIENT_VARIABLE
 
 TEAMS = {"press": ["--model", "m0*", "--quota", "requests=1000/day"], "weld": ["--model", "m1*", "--rate", "500"], "lab": []}
 
@@ -29,7 +30,7 @@ def responses(hub, keys, models):
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(39, marks=pytest.mark.full)])
-def test_a_deleted_cluster_returns_from_its_export(tmp_path, count):
+def test_a_deleted_cluster_returns_from_its_export(tmp_path, monkeypatch, count):
     models = {f"m{number % 3}-{number}": list(RESULTS)[number % len(RESULTS)] for number in range(count)}
     exported = tmp_path / "exported"
     with plant_with_cells(tmp_path / "old") as plant:
@@ -64,12 +65,15 @@ def test_a_deleted_cluster_returns_from_its_export(tmp_path, count):
             at_pc("apply", exported)
             assert responses(hub, keys, models) == before
         assert at_pc("diff", exported) == ""
+        monkeypatch.delenv(PATIENT_VARIABLE)
         start = time.monotonic()
         assert at_pc("apply", exported) == "nothing changes\n"
         print(f"apply with nothing to do: {time.monotonic() - start:.2f} s")
+        monkeypatch.undo()
         assert "lineside_mesh" in (plant["cell1"].data_dir / "settings.toml").read_text()
         assert "lineside_mesh" not in (plant["server"].data_dir / "settings.toml").read_text()
 
         assert "cell2" in at_pc("logs", "cell2")
-        memory = [line for line in hub.fetch("/metrics").body.decode().splitlines() if line.startswith("lineside_node_memory_used")]
+        metrics = hub.fetch("/metrics").body.decode().splitlines()
+        memory = [line for line in metrics if line.startswith("lineside_node_memory_used")]
         assert all(any(f'"{name}"' in line for line in memory) for name in ["office", "server", "cell1", "cell2"]), memory

@@ -96,7 +96,7 @@ def test_a_further_run_finishes_a_killed_one(tmp_path, rounds):
         key, plant = folder.key("line"), Plant(folder, rng)
         folder.apply()
         cluster.wait_until(lambda: result(gate, "untouched", key) == 8)
-        command, longest = [BINARY, "apply", folder.path, "--prune", "--data-dir", press.data_dir], 1.0
+        command, longest = [str(BINARY), "apply", str(folder.path), "--prune", "--data-dir", str(press.data_dir)], 1.0
         with no_request_fails(gate, key):
             for _ in range(rounds):
                 for _ in range(rng.randint(1, 2)):

@@ -23,7 +23,7 @@ def test_the_log_of_a_killed_node_is_read_and_followed_from_another_machine(tmp_
         assert len(lines(press, "weld", "--tail", "2")) == 2 and not lines(press, "weld", "--since", "2100-01-01")
 
         followed = tmp_path / "followed"
-        command = [BINARY, "logs", "weld", "--follow", "--data-dir", press.data_dir]
+        command = [str(BINARY), "logs", "weld", "--follow", "--data-dir", str(press.data_dir)]
         with followed.open("w") as file, subprocess.Popen(command, env=environment(None), stdout=file) as follower:
             try:
                 cluster.wait_until(followed.read_text)
