@@ -191,10 +191,12 @@ def test_a_learned_gateway_that_needs_a_key_does_not_break_a_client_without_one(
         client._gateways.learn(local.url, [remote.url.removeprefix("http://")], time.monotonic())
         assert add(client) == 3 and remote.requests
         assert client.gateways[0] == local.url
-    for key, code in [(None, "UNREACHABLE"), ("lsk_revoked", "UNAUTHENTICATED")]:
-        with Client(off, api_key=key, timeout=1) as client:
+    # The last attempt without a key may begin just before the timeout.
+    cases = [(None, 1, {"UNREACHABLE", "DEADLINE_EXCEEDED_RUNNING"}), ("lsk_revoked", 30, {"UNAUTHENTICATED"})]
+    for key, timeout, codes in cases:
+        with Client(off, api_key=key, timeout=timeout) as client:
             client._gateways.learn(off, [remote.url.removeprefix("http://")], time.monotonic())
-            assert failure(lineside.LinesideError, lambda client=client: add(client)).code == code
+            assert failure(lineside.LinesideError, lambda client=client: add(client)).code in codes
 
 
 def test_a_default_key_learns_the_gateways_and_its_scope_applies(cluster, press, gate, create_key, caplog):
