@@ -17,7 +17,9 @@ use lineside_gateway_api::{
     rerank::RerankRequest,
 };
 use lineside_gateway_core::{
-    admission::egress::mark, endpoints::RerankApi, json::lenient::repair_surrogates,
+    admission::egress::mark,
+    endpoints::RerankApi,
+    json::{encoding, lenient::repair_surrogates},
     routing::truncated_format,
 };
 use lineside_gateway_jobs::rpc::JobMethod;
@@ -61,17 +63,20 @@ pub fn completions(bytes: &[u8]) {
 /// # Panics
 /// A call is lost or handled twice, a response is not JSON, or an id is not echoed verbatim.
 pub fn jsonrpc(bytes: &[u8]) {
-    let document = Document::read(bytes);
+    let document = Document::read(&Bytes::copy_from_slice(bytes));
     let is_batch = matches!(document, Document::Batch(_));
     let is_rejected = matches!(document, Document::Refused(_));
     let entries = document.entries();
+    // Only `serde_json` accepts half a surrogate pair in a key.
+    let is_json = serde_json::from_slice::<&RawValue>(bytes.trim_prefix(encoding::MARK)).is_ok();
+    assert!(is_json || is_rejected, "invalid JSON was accepted");
     assert!(entries.len() <= BATCH_ENTRIES_MAX);
     let calls = entries.iter().filter(|entry| entry.is_ok()).count();
     let mut expected: Vec<String> = entries
         .iter()
         .filter_map(|entry| match entry {
-            Ok(call) => call.id.map(|id| id.get().to_owned()),
-            Err((_, id)) => Some(id.map_or("null", RawValue::get).to_owned()),
+            Ok(call) => call.id.as_ref().map(|id| id.get().to_owned()),
+            Err((_, id)) => Some(id.as_deref().map_or("null", RawValue::get).to_owned()),
         })
         .collect();
     if is_rejected {
@@ -93,19 +98,19 @@ pub fn jsonrpc(bytes: &[u8]) {
 }
 
 /// Decodes a call's params as its method would.
-fn dispatch(call: &Call<'_>) -> Outcome {
-    let text = || Bytes::from(call.params.map(|params| params.get().to_owned()).unwrap_or_default());
+fn dispatch(call: &Call) -> Outcome {
+    let text = || call.params.clone().unwrap_or_default();
     match &*call.method {
-        method::INFER => drop(json::inference(call.params)?),
-        method::GENERATE_TEXT => drop(generation::text(call.params)?.2.prompt()?),
-        gateway_method::PREDICT => drop(PredictRequest::parse(&text())?),
+        method::INFER => drop(json::inference(call.params.as_deref())?),
+        method::GENERATE_TEXT => drop(generation::text(call.params.as_deref())?.2.prompt()?),
+        gateway_method::PREDICT => drop(PredictRequest::parse::<json::Extra>(&text())?),
         gateway_method::EMBED => drop(EmbeddingsRequest::parse(&text())?),
         gateway_method::RERANK => drop(RerankRequest::parse(&text(), RerankApi::CohereV2)?),
-        method::JOBS_WATCH => drop(JobMethod::Watch.read(params(call.params)?)?),
-        method::JOBS_LIST => drop(JobMethod::List.read(params(call.params)?)?),
-        other => table::check_params(other, call.params)?,
+        method::JOBS_WATCH => drop(JobMethod::Watch.read(params(call.params.as_deref())?)?),
+        method::JOBS_LIST => drop(JobMethod::List.read(params(call.params.as_deref())?)?),
+        other => table::check_params(other, call.params.as_deref())?,
     }
-    json::result(&call.params)
+    Ok(call.params.as_deref().unwrap_or(b"null").to_vec())
 }
 
 /// Validates each response, and returns their ids verbatim.

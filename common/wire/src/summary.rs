@@ -178,7 +178,10 @@ impl<'a> PredictionView<'a> {
     /// Visits each row or text that has a verdict, or else the whole prediction, with its JSON. `json` is that of `self`.
     pub fn each_part(&self, json: &[u8], visit: &mut dyn FnMut(&PredictionView<'_>, &[u8])) {
         let mut has_rows = false;
-        for json in self.rows.iter().map(|row| row.get().as_bytes()) {
+        // Most large tables have no verdicts, and searching takes a tenth of the time of parsing.
+        for json in
+            self.rows.iter().map(|row| row.get()).filter(|row| row.contains("verdict")).map(str::as_bytes)
+        {
             if let Some(row) = PredictionView::parse(json).ok().filter(|row| row.word().is_some()) {
                 visit(&row, json);
                 has_rows = true;

@@ -106,7 +106,7 @@ pub fn generate<'a>(
     id: &'a mut Option<String>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (body, mut reservation) = ctx.json().await?;
+        let (body, reservation) = ctx.json().await?;
         let models = ctx.described(target).await;
         let model = models::find(&models, &target.model, target.version.as_deref())
             .inspect_err(|_| *id = id_of(&body))?;
@@ -123,10 +123,17 @@ pub fn generate<'a>(
         }
         // The nodes choose the version unless the client named one, because the model list may be stale.
         let version = target.version.is_some().then_some(model.version);
-        let request = oip::parse_generate(&body, model, version)
-            .inspect_err(|_| *id = id_of(&body))
-            .map_err(|fault| encoding::or_encoding(&body, fault))?;
-        drop((models, body));
+        let at = models.element_offset(model).expect("the model is from this list");
+        // The pool keeps working if the request is cancelled, so the closure must own the reservation.
+        let (parsed, mut reservation) = worker_pool::run(body.len(), move || {
+            let parsed = oip::parse_generate(&body, &models[at], version);
+            (parsed.map_err(|fault| (encoding::or_encoding(&body, fault), id_of(&body))), reservation)
+        })
+        .await;
+        let request = parsed.map_err(|(fault, own_id)| {
+            *id = own_id;
+            fault
+        })?;
         let inference = ctx.inference()?;
         reservation.grow(request.made)?;
         let InferRequest { tensors, id: own_id, .. } = request;

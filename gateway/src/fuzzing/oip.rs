@@ -20,9 +20,7 @@ pub fn oip(bytes: &[u8]) {
     let mut body = Bytes::copy_from_slice(body);
     raw(&body);
     generate(&body);
-    if let Ok(text) = std::str::from_utf8(&body) {
-        check_request(oip::parse_named(text), 0);
-    }
+    check_request(oip::parse_named(&body).map(|(serde::de::IgnoredAny, request)| request), 0);
     // The gateway rejects a length beyond the body before parsing.
     let json = body.split_to(usize::from(u16::from_le_bytes(*length)).min(body.len()));
     let binary = body.len();

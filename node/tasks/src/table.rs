@@ -1,7 +1,7 @@
 //! Rows of a table in, classes or values out: models of scikit-learn, XGBoost and LightGBM.
 //!
 //! ```text
-//!   bytes ─> `document` ─┬─> `json` ────────────┬─> rows ─> `inputs` ─> session, once a chunk ─> `response`
+//!   bytes ─> `document` ─┬─> `json` ────────────┬─> `rows` ─> `inputs` ─> session, once a chunk ─> `response`
 //!                        └─> `layout` ─> `csv` ─┘
 //! ```
 //!
@@ -20,11 +20,12 @@ mod number;
 mod outputs;
 mod records;
 mod response;
+mod rows;
 mod settings;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
@@ -39,11 +40,12 @@ use tokio::time::Instant;
 pub use self::document::rejection;
 pub(crate) use self::settings::Table;
 use self::{
-    cell::{Row, quoted},
+    cell::quoted,
     inputs::Inputs,
     number::Decimal,
     outputs::Outputs,
     response::{Response, ScoreFilter},
+    rows::{Chunk, Rows},
 };
 use crate::{
     ModelContext,
@@ -51,6 +53,7 @@ use crate::{
     error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
+    parallel,
     parameters::{content_type, only_input, wanted, whole},
     report::report_tensor,
 };
@@ -61,6 +64,14 @@ const TOP_K_MAX: u32 = 1000;
 /// Each of a gateway's chunks reads the whole table. So the first runs this many times as long as that took, though not
 /// longer than this many times the time that it was given.
 const READING_TIMES: u32 = 4;
+
+/// Chunks run side by side in rounds, between which a timeout or a caller who left is noticed. A round that is shorter
+/// than this is followed by a larger one, since its threads take time to start.
+const ROUND_TIME: Duration = Duration::from_millis(10);
+const ROUND_GROWTH: usize = 4;
+
+/// Fewest rows for a thread to write the response of: about 0.2 ms.
+const THREAD_ROWS_MIN: usize = 512;
 
 /// The origin of what the model's own file supplies.
 const GRAPH: &str = "the ONNX graph";
@@ -158,12 +169,12 @@ impl Handler for TableHandler {
     }
 
     fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
-        let rows = [self.inputs.sample_row()];
+        let row = self.inputs.sample_row();
         // A model may reject made-up values, such as an unknown category, and still serve real ones.
-        if let Ok(outputs) = self.infer(&rows, turn) {
+        if let Ok([outputs]) = self.infer(&[row.all()], turn).as_deref() {
             let response = Response::new(&self.inputs, &self.outputs, ScoreFilter::default());
-            response.check_sample(&outputs)?;
-            self.has_scores &= !response.lacks_probabilities(&outputs);
+            response.check_sample(outputs)?;
+            self.has_scores &= !response.lacks_probabilities(outputs);
         }
         Ok(Vec::new())
     }
@@ -180,20 +191,28 @@ impl TableHandler {
             )));
         }
         let begun = time.map(|time| (Instant::now(), time));
-        let table = turn.prepare(|| self.read(request))?;
+        let threads = turn.threads();
+        let table = turn.prepare(|| self.read(request, threads))?;
         let until = begun.map(|(begun, time)| {
             Instant::now() + (begun.elapsed() * READING_TIMES).clamp(time, time * READING_TIMES)
         });
+        let mut rest = table.all();
+        rest.take(skip);
         // No rows at all would pass.
-        let rows = table.get(skip..).filter(|rows| !rows.is_empty());
-        let rows =
-            rows.ok_or_else(|| TaskError::Sent(format!("the table has no rows after the first {skip}")))?;
-        let rows = &rows[..rows.len().min(count.unwrap_or(usize::MAX))];
-        let (mut response, mut done) = (Response::new(&self.inputs, &self.outputs, request.filter), 0);
-        for chunk in rows.chunks(chunk_rows.unwrap_or(rows.len())) {
-            let outputs = self.infer(chunk, turn).map_err(|error| self.explain(error, chunk))?;
-            turn.finish(|| response.append(chunk, &outputs))?;
-            done += chunk.len();
+        let mut rest = rest
+            .take(count.unwrap_or(usize::MAX))
+            .ok_or_else(|| TaskError::Sent(format!("the table has no rows after the first {skip}")))?;
+        let total = rest.len();
+        let mut response = Response::new(&self.inputs, &self.outputs, request.filter);
+        let mut chunks_per_thread = 1;
+        while rest.len() > 0 {
+            let (begun, threads) = (Instant::now(), turn.threads());
+            let count = if threads > 1 { threads * chunks_per_thread } else { 1 };
+            let chunks = std::iter::from_fn(|| rest.take(chunk_rows.unwrap_or(total))).take(count);
+            self.run_round(&Vec::from_iter(chunks), request.filter, &mut response, turn)?;
+            if threads > 1 && begun.elapsed() < ROUND_TIME {
+                chunks_per_thread *= ROUND_GROWTH;
+            }
             if until.is_some_and(|until| until <= Instant::now()) {
                 break;
             }
@@ -201,38 +220,58 @@ impl TableHandler {
         let bytes = bytes_tensor([&response.finish()[..]]).map_err(RunError::from)?;
         let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
         let mut outputs = vec![tensor.map_err(RunError::from)?];
-        if done < rows.len() {
-            let progress = Progress { done, total: rows.len() }.to_parameter();
+        if rest.len() > 0 {
+            let progress = Progress { done: total - rest.len(), total }.to_parameter();
             outputs.push(report_tensor(Progress::PARAMETER, &progress).map_err(RunError::from)?);
         }
         Ok(outputs)
     }
 
-    fn read(&self, request: &TableRequest) -> Result<Vec<Row>, TaskError> {
+    fn read(&self, request: &TableRequest, threads: usize) -> Result<Rows, TaskError> {
         let elements =
             bytes_elements(&request.document.bytes, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
         let mut rows =
-            document::read(elements[0], &request.content_type, &self.inputs.columns, self.decimal)?;
-        for row in &mut rows {
-            self.inputs.categories.respell(row);
-        }
+            document::read(elements[0], &request.content_type, &self.inputs.columns, self.decimal, threads)?;
+        self.inputs.categories.respell(&mut rows);
         Ok(rows)
     }
 
-    fn infer(&self, rows: &[Row], turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
-        let inputs = turn.prepare(|| self.inputs.tensors(rows))?;
-        turn.run(&inputs, &self.outputs.wanted(), rows.len() as u64)
+    /// Runs some chunks side by side, and adds their results to `response`.
+    fn run_round<'a>(
+        &'a self,
+        chunks: &[Chunk<'_>],
+        filter: ScoreFilter,
+        response: &mut Response<'a>,
+        turn: &mut TaskContext<'_>,
+    ) -> Result<(), TaskError> {
+        let outputs = self.infer(chunks, turn).map_err(|error| self.explain(error, chunks))?;
+        let threads = turn.threads().min(chunks.iter().map(Chunk::len).sum::<usize>() / THREAD_ROWS_MIN);
+        turn.finish(|| {
+            let pieces = parallel::map(chunks.iter().zip(&outputs), threads, |(chunk, outputs)| {
+                let mut piece = Response::new(&self.inputs, &self.outputs, filter);
+                piece.append(chunk, outputs).map(|()| piece)
+            });
+            pieces.into_iter().try_for_each(|piece| response.extend(&piece?))
+        })
+    }
+
+    /// The outputs of each chunk.
+    fn infer(&self, chunks: &[Chunk<'_>], turn: &mut TaskContext<'_>) -> Result<Vec<Vec<Tensor>>, TaskError> {
+        let inputs: Result<Vec<_>, _> =
+            turn.prepare(|| chunks.iter().map(|chunk| self.inputs.tensors(chunk)).collect());
+        let rows = Vec::from_iter(chunks.iter().map(|chunk| chunk.len() as u64));
+        turn.run_each(&inputs?, &self.outputs.wanted(), &rows)
     }
 
     /// A one-hot encoder that rejects unknown categories names neither row nor value.
-    fn explain(&self, error: TaskError, rows: &[Row]) -> TaskError {
+    fn explain(&self, error: TaskError, chunks: &[Chunk<'_>]) -> TaskError {
         if !matches!(&error, TaskError::Run(RunError::Failed(reason)) if reason.contains("Unknown Category"))
         {
             return error;
         }
-        let located = rows.iter().find_map(|row| {
+        let located = chunks.iter().flat_map(Chunk::rows).find_map(|row| {
             let (column, value) = self.inputs.categories.unknown(row).next()?;
-            Some(self.inputs.columns.cell_error(row.position, column, &quoted(&value)))
+            Some(self.inputs.columns.cell_error(row.position(), column, &quoted(&value)))
         });
         TaskError::Sent(format!(
             "{} is a category that the model was not trained on: check its spelling, or train the model with it",

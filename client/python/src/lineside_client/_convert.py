@@ -28,9 +28,15 @@ def is_frame(value: Any) -> bool:
 def frame_rows(frame: Any) -> list[Any]:
     """The rows of a data frame as JSON: by name if its columns have names. A missing value is null."""
     names = list(frame.columns)
-    columns = ([None if _is_missing(value) else value for value in frame[name].to_numpy().tolist()] for name in names)
+    columns = (_cells(frame[name].to_numpy()) for name in names)
     is_named = all(isinstance(name, str) for name in names)
     return [dict(zip(names, row, strict=True)) if is_named else list(row) for row in zip(*columns, strict=True)]
+
+
+def _cells(column: Any) -> list[Any]:
+    cells: list[Any] = column.tolist()
+    is_complete = column.dtype.kind in "biuf" and not (column != column).any()
+    return cells if is_complete else [None if _is_missing(value) else value for value in cells]
 
 
 def _is_missing(value: Any) -> bool:

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lineside_balancer::InferReply;
 use lineside_gateway_core::{inference::TensorRequest, json::bounded::Object};
+use lineside_json::Cursor;
 use lineside_wire::{
-    Fault, InferParams, ModelInfo, ModelVersion, Parameters, PayloadBuilder, RANK_MAX, Shape, Tensor,
-    TensorHeader, TensorSpec,
+    Fault, InferParams, ModelInfo, ModelVersion, Parameters, PayloadBuilder, Tensor, TensorHeader, TensorSpec,
 };
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::value::RawValue;
@@ -39,39 +39,32 @@ const LIST_CHARS_MAX: usize = 600;
 pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> Result<InferRequest, Fault> {
     let to_fault =
         |error| invalid(format!("the body is not a generate request: {}", excerpt(&format!("{error}"))));
-    let mut fields: Object<'_, FIELDS_MAX> = serde_json::from_slice(body).map_err(to_fault)?;
-    if fields.0.len() > FIELDS_MAX {
-        return Err(invalid(format!("there are more than {FIELDS_MAX} fields")));
-    }
-    let is_input = |name: &str| model.inputs.iter().any(|spec| spec.name == name);
-    let id: Option<String> = match fields.0.remove("id") {
-        Some(id) if !is_input("id") => serde_json::from_str(id.get()).map_err(to_fault)?,
-        Some(id) => {
-            fields.0.insert("id".to_owned(), id);
-            None
-        }
-        None => None,
-    };
-    if let Some(nested) = fields.0.get("parameters").copied().filter(|_| !is_input("parameters")) {
-        fields.0.remove("parameters");
+    let (mut fields, mut tensors) = fields(body, model)?;
+    let id: Option<String> =
+        fields.remove("id").map_or(Ok(None), |id| serde_json::from_str(id.get())).map_err(to_fault)?;
+    if let Some(nested) = fields.remove("parameters") {
         let nested: Option<Object<'_, PARAMETERS_MAX>> =
             serde_json::from_str(nested.get()).map_err(to_fault)?;
         for (name, value) in nested.unwrap_or_default().0 {
-            if fields.0.insert(name, value).is_some() {
+            let is_duplicate = match input(model, &name) {
+                Some(spec) => tensors.insert(name, tensor(spec, value.get().as_bytes())?.0).is_some(),
+                None => fields.insert(name, value).is_some(),
+            };
+            if is_duplicate {
                 return Err(invalid("a field appears twice: in the request and in its parameters"));
             }
         }
     }
-    let (inputs, payload) = inputs(&mut fields.0, model)?;
+    let (inputs, payload) = inputs(tensors, model)?;
     // As a parameter, the version would be passed to the node, and a different version would run.
     if ["version", "model_version"]
         .iter()
-        .any(|name| fields.0.get(*name).is_some_and(|value| value.get() != "null"))
+        .any(|name| fields.get(*name).is_some_and(|value| value.get() != "null"))
     {
         return Err(invalid("a version in the body is not supported: name it in the path"));
     }
     let mut parameters = Parameters::new();
-    for (name, value) in fields.0 {
+    for (name, value) in fields {
         let value = parameter(&name, value)
             .map_err(|fault| invalid(format!("{}; {}", fault.message, describe_inputs(model))))?;
         parameters.extend(value.map(|value| (name, value)));
@@ -87,35 +80,62 @@ pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> R
     Ok(InferRequest { id, tensors, made, wants, ignored: Default::default() })
 }
 
-/// Removes the model's inputs from `fields`, and converts them to tensors.
+/// Fields by name.
+type Fields<T> = BTreeMap<String, T>;
+
+/// Reads the body in one pass. Returns the fields that are no inputs of the model, and the tensors of those that are.
+fn fields<'a>(body: &'a [u8], model: &ModelInfo) -> Result<(Fields<&'a RawValue>, Fields<Tensor>), Fault> {
+    let (mut fields, mut tensors) = (Fields::new(), Fields::new());
+    let mut cursor = Cursor::new(body, "the body is not a generate request");
+    cursor.object(|cursor, key| {
+        if fields.len() + tensors.len() == FIELDS_MAX {
+            return Err(invalid(format!("there are more than {FIELDS_MAX} fields")));
+        }
+        let name = String::from_utf8_lossy(key).into_owned();
+        let is_duplicate = match input(model, &name) {
+            Some(spec) => {
+                let (tensor, length) = tensor(spec, cursor.rest())?;
+                cursor.skip(length);
+                tensors.insert(name, tensor).is_some()
+            }
+            None => fields.insert(name, cursor.value()?).is_some(),
+        };
+        if is_duplicate { Err(cursor.fault("duplicate key in an object")) } else { Ok(()) }
+    })?;
+    cursor.end().map(|()| (fields, tensors))
+}
+
+fn input<'a>(model: &'a ModelInfo, name: &str) -> Option<&'a TensorSpec> {
+    model.inputs.iter().find(|spec| spec.name == name)
+}
+
+/// Puts the tensors into the order of the model's inputs.
 fn inputs(
-    fields: &mut BTreeMap<String, &RawValue>,
+    mut tensors: Fields<Tensor>,
     model: &ModelInfo,
 ) -> Result<(Vec<TensorHeader>, PayloadBuilder), Fault> {
     let mut headers = Vec::with_capacity(model.inputs.len());
     let mut payload = PayloadBuilder::new();
     for spec in &model.inputs {
-        let field = fields.remove(&spec.name);
-        let field = field.ok_or_else(|| {
+        let tensor = tensors.remove(&spec.name).ok_or_else(|| {
             invalid(format!("the field {:?} is missing: {}", excerpt(&spec.name), describe_inputs(model)))
         })?;
-        let tensor = tensor(spec, field.get().as_bytes())
-            .map_err(|problem| invalid(format!("the field {:?}: {problem}", excerpt(&spec.name))))?;
         headers.push(tensor.header());
         payload.push(tensor.bytes);
     }
     Ok((headers, payload))
 }
 
-fn tensor(spec: &TensorSpec, text: &[u8]) -> Result<Tensor, String> {
-    if text.starts_with(b"{") {
-        return Err("it is an object: use an element, or an array of them".to_owned());
+/// Parses the value at the start of `text`, and also returns its length.
+fn tensor(spec: &TensorSpec, text: &[u8]) -> Result<(Tensor, usize), Fault> {
+    let to_fault = |problem: String| invalid(format!("the field {:?}: {problem}", excerpt(&spec.name)));
+    if text.trim_ascii_start().starts_with(b"{") {
+        return Err(to_fault("it is an object: use an element, or an array of them".to_owned()));
     }
-    let dims = shape(&spec.shape, &nested_dims(text)?)?;
-    let elements = Shape::new(dims.clone()).map_err(|error| error.to_string())?.elements();
-    let (bytes, _) = json_data::parse(text, spec.datatype, elements)?;
-    Tensor::new(spec.name.as_str(), spec.datatype, dims, Bytes::from(bytes))
-        .map_err(|error| error.to_string())
+    let ((bytes, length), sent) = json_data::parse_nested(text, spec.datatype).map_err(to_fault)?;
+    let dims = shape(&spec.shape, &sent).map_err(to_fault)?;
+    let tensor = Tensor::new(spec.name.as_str(), spec.datatype, dims, Bytes::from(bytes));
+    Ok((tensor.map_err(|error| to_fault(error.to_string()))?, length))
 }
 
 /// Describes a model's inputs, for error messages.
@@ -130,40 +150,6 @@ fn describe_inputs(model: &ModelInfo) -> String {
         list.push_str(&format!("{comma}{} {} {:?}", excerpt(&spec.name), spec.datatype, spec.shape));
     }
     format!("{} takes the inputs {list}", model.name)
-}
-
-/// Returns the dimensions of nested arrays, outermost first, or none for a scalar. `text` must be valid JSON.
-fn nested_dims(text: &[u8]) -> Result<Vec<u64>, String> {
-    let mut dims = [None; RANK_MAX];
-    let mut counts = [0_u64; RANK_MAX];
-    let mut depth = 0;
-    let mut rank = None;
-    let mut at = 0;
-    while let Some(byte) = text.get(at) {
-        let is_element = !matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b',' | b'[' | b']');
-        if (is_element || *byte == b'[') && depth > 0 {
-            counts[depth - 1] += 1;
-        }
-        match byte {
-            b'[' if depth == RANK_MAX => return Err(format!("it is nested deeper than {RANK_MAX} levels")),
-            b'[' => {
-                counts[depth] = 0;
-                depth += 1;
-            }
-            b']' => {
-                depth = depth.saturating_sub(1);
-                if *dims[depth].get_or_insert(counts[depth]) != counts[depth] {
-                    return Err("its arrays are not all of one length".to_owned());
-                }
-            }
-            _ if is_element && *rank.get_or_insert(depth) != depth => {
-                return Err("its arrays are not all of one depth".to_owned());
-            }
-            _ => {}
-        }
-        at += if is_element { json_data::token_length(&text[at..]).max(1) } else { 1 };
-    }
-    Ok(dims.into_iter().map_while(|dim| dim).collect())
 }
 
 /// Infers a tensor's shape from the model's signature and the dimensions that were sent.
@@ -252,6 +238,8 @@ impl Serialize for Response<'_> {
 #[cfg(test)]
 mod tests {
     use lineside_wire::{Datatype, ModelState};
+    use proptest::prelude::*;
+    use serde_json::Value;
 
     use super::*;
 
@@ -339,12 +327,27 @@ mod tests {
         ] {
             assert_eq!(shape(signature, sent).ok().as_deref(), expected, "{signature:?} from {sent:?}");
         }
-        assert_eq!(nested_dims(b"[[1,2],[3,4],[5,6]]"), Ok(vec![3, 2]));
-        assert_eq!(nested_dims(b"[\"a]\",\"b\"]"), Ok(vec![2]));
-        assert_eq!(
-            (nested_dims(b"7"), nested_dims(b"[]"), nested_dims(b"[[],[]]")),
-            (Ok(vec![]), Ok(vec![0]), Ok(vec![2, 0]))
-        );
-        assert!(nested_dims("[".repeat(9).as_bytes()).is_err());
+    }
+
+    /// The dimensions of nested arrays, or `None` if they are no tensor.
+    fn dims_of(value: &Value) -> Option<Vec<u64>> {
+        let Value::Array(items) = value else { return Some(Vec::new()) };
+        let inner: Vec<_> = items.iter().map(dims_of).collect::<Option<_>>()?;
+        let first = inner.first().cloned().unwrap_or_default();
+        inner.iter().all(|dims| *dims == first).then(|| [vec![items.len() as u64], first].concat())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4_000))]
+
+        #[test]
+        fn dimensions_are_those_of_the_arrays(
+            value in Just(Value::from("a]")).prop_recursive(4, 12, 2, |inner| {
+                prop::collection::vec(inner, 0..3).prop_map(Value::from)
+            })
+        ) {
+            let read = json_data::parse_nested(format!("{value:#}").as_bytes(), Datatype::Bytes);
+            prop_assert_eq!(read.ok().map(|(_, dims)| dims), dims_of(&value));
+        }
     }
 }

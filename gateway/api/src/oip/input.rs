@@ -12,17 +12,14 @@ use lineside_gateway_core::{
         shared_memory::{Access, Place},
     },
 };
+use lineside_json::Cursor;
 use lineside_wire::{
     Datatype, Fault, FaultCode, Limits, PayloadBuilder, RANK_MAX, Shape, TENSORS_MAX, TensorHeader,
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{
-    check_name,
-    cursor::{Cursor, duplicate},
-    excerpt, invalid, json_data,
-};
+use super::{check_name, duplicate, excerpt, invalid, json_data};
 
 /// Accepts base64 with or without padding, because clients send both.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

@@ -1,14 +1,14 @@
 //! Parses a tensor's JSON `data`, flat or nested, directly into the bytes that are sent to a node.
 //!
 //! The text is scanned once, and no other parser has seen it, so this module also validates the JSON. Each number is
-//! parsed as the tensor's datatype: see [`super::number`].
+//! parsed as the tensor's datatype: see [`number`].
 
 use std::num::NonZeroUsize;
 
-use lineside_gateway_core::json::bounded::Text;
+use lineside_json::{Text, number};
 use lineside_wire::{Datatype, RANK_MAX};
 
-use super::{excerpt, number};
+use super::excerpt;
 
 /// The elements as little-endian bytes, and the length of the text that was consumed.
 pub(crate) type Parsed = (Vec<u8>, usize);
@@ -19,22 +19,98 @@ pub fn parse(text: &[u8], datatype: Datatype, elements: u64) -> Result<Parsed, S
     let expected = usize::try_from(elements).unwrap_or(usize::MAX);
     let width = datatype.width().unwrap_or(4);
     let mut bytes = Vec::with_capacity(expected.min(text.len() / 2 + 1) * width);
-    let out = &mut bytes;
-    let result = match datatype {
-        Datatype::Bool => each(text, elements, |text| boolean(text, out)),
-        Datatype::Uint8 => {
-            each(text, elements, |text| put(number::integer::<u8>(text), out, u8::to_le_bytes))
+    let (count, length) = read(text, datatype, elements, &mut bytes, None)?;
+    if count != elements {
+        return Err(format!("the shape needs {elements} elements, but data has {count}"));
+    }
+    Ok((bytes, length))
+}
+
+/// Like [`parse`], for data without a stated shape. Also returns the dimensions of its arrays, outermost first, or none
+/// for a scalar.
+pub(super) fn parse_nested(text: &[u8], datatype: Datatype) -> Result<(Parsed, Vec<u64>), String> {
+    let (mut bytes, mut nesting) = (Vec::new(), Nesting::default());
+    let (count, length) = read(text, datatype, u64::MAX, &mut bytes, Some(&mut nesting))?;
+    Ok(((bytes, length), nesting.dims(count)?))
+}
+
+/// The arrays around a tensor's elements.
+#[derive(Default)]
+struct Nesting {
+    /// For each open array, the elements before it, and the arrays in it so far.
+    open: Vec<(u64, u64)>,
+    /// For each depth, the length of the first array that ended there, and whether it holds arrays.
+    levels: [Option<(u64, bool)>; RANK_MAX],
+    is_ragged: bool,
+}
+
+impl Nesting {
+    /// Notes an opening bracket after `count` elements.
+    fn open(&mut self, count: u64) {
+        self.open.last_mut().into_iter().for_each(|(_, arrays)| *arrays += 1);
+        self.open.push((count, 0));
+    }
+
+    /// Notes a closing bracket after `count` elements.
+    fn close(&mut self, count: u64) {
+        let Some((before, arrays)) = self.open.pop() else { return };
+        let level = if arrays > 0 { (arrays, true) } else { (count - before, false) };
+        self.is_ragged |= *self.levels[self.open.len()].get_or_insert(level) != level;
+    }
+
+    fn dims(&self, count: u64) -> Result<Vec<u64>, String> {
+        let dims = Vec::from_iter(self.levels.iter().map_while(|level| Some((*level)?.0)));
+        if self.is_ragged {
+            Err("its arrays are not all of one length".to_owned())
+        } else if dims.iter().product::<u64>() != count {
+            Err("its arrays are not all of one depth".to_owned())
+        } else {
+            Ok(dims)
         }
-        Datatype::Uint16 => each(text, elements, |text| put(number::integer(text), out, u16::to_le_bytes)),
-        Datatype::Uint32 => each(text, elements, |text| put(number::integer(text), out, u32::to_le_bytes)),
-        Datatype::Uint64 => each(text, elements, |text| put(number::integer(text), out, u64::to_le_bytes)),
-        Datatype::Int8 => each(text, elements, |text| put(number::integer(text), out, i8::to_le_bytes)),
-        Datatype::Int16 => each(text, elements, |text| put(number::integer(text), out, i16::to_le_bytes)),
-        Datatype::Int32 => each(text, elements, |text| put(number::integer(text), out, i32::to_le_bytes)),
-        Datatype::Int64 => each(text, elements, |text| put(number::integer(text), out, i64::to_le_bytes)),
-        Datatype::Fp32 => each(text, elements, |text| put(number::fp32(text), out, f32::to_le_bytes)),
-        Datatype::Fp64 => each(text, elements, |text| put(number::fp64(text), out, f64::to_le_bytes)),
-        Datatype::Bytes => each(text, elements, |text| string(text, out)),
+    }
+}
+
+/// Appends up to `elements` elements to `out`. Returns their number, and the length of the text that was consumed.
+fn read(
+    text: &[u8],
+    datatype: Datatype,
+    elements: u64,
+    out: &mut Vec<u8>,
+    nesting: Option<&mut Nesting>,
+) -> Result<(u64, usize), String> {
+    let result = match datatype {
+        Datatype::Bool => each(text, elements, nesting, |text| boolean(text, out)),
+        Datatype::Uint8 => {
+            each(text, elements, nesting, |text| put(number::integer::<u8>(text), out, u8::to_le_bytes))
+        }
+        Datatype::Uint16 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, u16::to_le_bytes))
+        }
+        Datatype::Uint32 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, u32::to_le_bytes))
+        }
+        Datatype::Uint64 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, u64::to_le_bytes))
+        }
+        Datatype::Int8 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, i8::to_le_bytes))
+        }
+        Datatype::Int16 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, i16::to_le_bytes))
+        }
+        Datatype::Int32 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, i32::to_le_bytes))
+        }
+        Datatype::Int64 => {
+            each(text, elements, nesting, |text| put(number::integer(text), out, i64::to_le_bytes))
+        }
+        Datatype::Fp32 => {
+            each(text, elements, nesting, |text| put(number::fp32(text), out, f32::to_le_bytes))
+        }
+        Datatype::Fp64 => {
+            each(text, elements, nesting, |text| put(number::fp64(text), out, f64::to_le_bytes))
+        }
+        Datatype::Bytes => each(text, elements, nesting, |text| string(text, out)),
         Datatype::Fp16 | Datatype::Bf16 => {
             return Err(format!(
                 "{datatype} cannot be represented in JSON: send it as binary tensor data \
@@ -42,11 +118,7 @@ pub fn parse(text: &[u8], datatype: Datatype, elements: u64) -> Result<Parsed, S
             ));
         }
     };
-    let (count, length) = result.map_err(|problem| problem.message(datatype, elements))?;
-    if count != elements {
-        return Err(format!("the shape needs {elements} elements, but data has {count}"));
-    }
-    Ok((bytes, length))
+    result.map_err(|problem| problem.message(datatype, elements))
 }
 
 #[inline(always)]
@@ -141,6 +213,7 @@ fn accepted_values(datatype: Datatype) -> String {
 fn each(
     text: &[u8],
     elements: u64,
+    mut nesting: Option<&mut Nesting>,
     mut put: impl FnMut(&[u8]) -> Option<NonZeroUsize>,
 ) -> Result<(u64, usize), DataError> {
     let mut at = 0;
@@ -156,6 +229,7 @@ fn each(
                 if depth > RANK_MAX {
                     return Err(DataError::TooDeep);
                 }
+                nesting.iter_mut().for_each(|nesting| nesting.open(count));
                 at = skip_whitespace(text, at + 1);
                 if text.get(at) != Some(&b']') {
                     continue;
@@ -186,6 +260,7 @@ fn each(
                 Some(b']') => {
                     at += 1;
                     depth -= 1;
+                    nesting.iter_mut().for_each(|nesting| nesting.close(count));
                 }
                 Some(_) => return Err(DataError::Syntax(at)),
                 None => return Err(DataError::UnexpectedEof),
@@ -216,7 +291,7 @@ fn skip_whitespace(text: &[u8], mut at: usize) -> usize {
 }
 
 /// Returns the length of the string, number or literal at the start of `text`, whether or not it is valid.
-pub(super) fn token_length(text: &[u8]) -> usize {
+fn token_length(text: &[u8]) -> usize {
     if text.first() != Some(&b'"') {
         let end = |byte: &u8| matches!(byte, b',' | b']' | b'}' | b' ' | b'\t' | b'\n' | b'\r');
         return text.iter().position(end).unwrap_or(text.len());

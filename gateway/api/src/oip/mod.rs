@@ -4,12 +4,10 @@
 //! copied: they are slices of the request's body or of the node's payload. Lineside adds a third form, for transports
 //! that carry only JSON: `"encoding":"base64"`, with a tensor's bytes in `data`.
 
-mod cursor;
 mod generate;
 mod input;
 mod json_data;
 mod metadata;
-mod number;
 mod raw;
 mod request;
 mod response;
@@ -42,4 +40,10 @@ pub fn check_name(name: &str) -> Result<(), Fault> {
         return Err(invalid(text));
     }
     Ok(())
+}
+
+/// Returns the message for a duplicate key.
+#[cold]
+pub(crate) fn duplicate(field: &[u8]) -> String {
+    format!("duplicate field `{}`", field.escape_ascii())
 }

@@ -11,14 +11,16 @@ use lineside_gateway_core::{
         shared_memory::{Access, Destination, Place},
     },
 };
+use lineside_json::Cursor;
 use lineside_wire::{Fault, InferParams, ModelName, ModelVersion, Parameter, Parameters, TENSORS_MAX};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, value::MapDeserializer},
+};
 use serde_json::value::RawValue;
 
 use super::{
-    NAME_BYTES_MAX, check_name,
-    cursor::{Cursor, duplicate},
-    excerpt,
+    NAME_BYTES_MAX, check_name, duplicate, excerpt,
     input::{Beside, Inputs, is_base64},
     invalid,
 };
@@ -120,21 +122,24 @@ struct OutputParameters {
     shared_memory_byte_size: Option<u64>,
 }
 
-/// Parses JSON-RPC params, which name the model and have no binary tensors.
+/// Parses JSON-RPC params, which name the model and have no binary tensors. `T` has the fields of the transport.
 ///
 /// # Errors
 /// Same as [`parse`].
-pub fn parse_named(params: &str) -> Result<InferRequest, Fault> {
+pub fn parse_named<T: DeserializeOwned>(params: &[u8]) -> Result<(T, InferRequest), Fault> {
     fn named<T: DeserializeOwned>(name: &str, value: &RawValue) -> Result<T, Fault> {
         serde_json::from_str(value.get()).map_err(|error| invalid(format!("params: {name}: {error}")))
     }
     let beside = Beside::from(Bytes::new());
     let memory = beside.memory.clone();
-    let (envelope, inputs) = envelope(Cursor::new(params.as_bytes(), "params"), beside)?;
+    let (envelope, inputs) = envelope(Cursor::new(params, "params"), beside)?;
+    let others = envelope.others.iter().map(|(name, value)| (name.as_str(), *value));
+    let own = T::deserialize(MapDeserializer::<_, serde_json::Error>::new(others))
+        .map_err(|error| invalid(format!("params: {error}")))?;
     let model = envelope.model.ok_or_else(|| invalid("params: missing field `model`"))?;
     let model = named("model", model)?;
     let version = envelope.version.map(|version| named("version", version)).transpose()?;
-    build_request(envelope, inputs, &memory, (model, version))
+    Ok((own, build_request(envelope, inputs, &memory, (model, version))?))
 }
 
 /// Parses a request's JSON. Binary tensors are taken from `beside`, in the order of the inputs.

@@ -1,24 +1,33 @@
 //! Decodes a JSON-RPC prediction, whose input and parameters are in one JSON object.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use lineside_gateway_core::{
     dispatch::InferenceError,
-    errors::{Rejection, invalid},
-    inference::{Field, IgnoredFields, Inference, TaskBody, TaskRoute, check_fields},
+    errors::{Rejection, excerpt, invalid},
+    inference::{FIELDS_MAX, Field, IgnoredFields, Inference, TaskBody, TaskRoute, check_members},
     telemetry::observe::PART_PARAMETER,
     transport::body::Reservation,
     worker_pool,
 };
+use lineside_json::Cursor;
 use lineside_wire::{Fault, InputMedia, Parameter, Parameters};
-use serde::Deserialize;
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, value::MapDeserializer},
+};
 use serde_json::value::RawValue;
 
 use super::{
     parameter,
     prediction::{Output, PredictCall},
 };
-use crate::fields::{PREDICT_FIELDS, RPC_FIELDS};
+use crate::{
+    fields::{PREDICT_FIELDS, RPC_FIELDS},
+    oip::duplicate,
+};
 
 /// The fields in addition to the options of `/predict`.
 const OWN_FIELDS: &[Field] = &[
@@ -33,8 +42,6 @@ struct Fields<'a> {
     model: String,
     version: Option<String>,
     image: Option<String>,
-    #[serde(borrow)]
-    document: Option<&'a RawValue>,
     content_type: Option<String>,
     #[serde(borrow)]
     top_k: Option<&'a RawValue>,
@@ -63,20 +70,28 @@ impl PredictRequest {
     ///
     /// # Errors
     /// A param is invalid, or the memory budget is exhausted.
-    pub async fn decode(json: Bytes, mut reservation: Reservation) -> Result<(Self, Reservation), Fault> {
+    pub async fn decode<T: DeserializeOwned + Send + 'static>(
+        json: Bytes,
+        mut reservation: Reservation,
+    ) -> Result<((T, Self), Reservation), Fault> {
         // Reserve memory for the unescaped string and the decoded image.
         reservation.grow(json.len().saturating_mul(2))?;
         worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, reservation))).await
     }
 
-    /// Decodes the params. Pure.
+    /// Decodes the params. `T` has the fields of the transport. Pure.
     ///
     /// # Errors
     /// A param is invalid.
-    pub fn parse(json: &Bytes) -> Result<Self, Fault> {
+    pub fn parse<T: DeserializeOwned>(json: &Bytes) -> Result<(T, Self), Fault> {
         let to_fault = |error| invalid(format!("params: {error}"));
-        let fields: Fields<'_> = serde_json::from_slice(json).map_err(to_fault)?;
-        let ignored = check_fields(&[OWN_FIELDS, PREDICT_FIELDS, RPC_FIELDS], json)?;
+        let (members, document) = members(json)?;
+        let named = || members.iter().map(|(name, value)| (name.as_str(), *value));
+        let all =
+            named().map(|(name, value)| (name, value.get())).chain(document.map(|json| ("document", json)));
+        let ignored = check_members(&[OWN_FIELDS, PREDICT_FIELDS, RPC_FIELDS], all)?;
+        let own = T::deserialize(MapDeserializer::new(named())).map_err(to_fault)?;
+        let fields = Fields::deserialize(MapDeserializer::new(named())).map_err(to_fault)?;
         let mut parameters = Parameters::new();
         let given = [("top_k", fields.top_k), ("threshold", fields.threshold), ("heatmap", fields.heatmap)];
         for (name, value) in given {
@@ -86,7 +101,7 @@ impl PredictRequest {
         }
         parameters.extend(fields.part.map(|part| (PART_PARAMETER.to_owned(), part)));
         let is_image = fields.image.is_some();
-        let (body, content_type) = match (fields.image, fields.document.map(RawValue::get)) {
+        let (body, content_type) = match (fields.image, document.filter(|json| *json != "null")) {
             (Some(image), None) => (decode_image(&image)?, None),
             (None, Some(text)) if text.starts_with('"') => {
                 (serde_json::from_str::<String>(text).map_err(to_fault)?.into(), fields.content_type)
@@ -94,15 +109,18 @@ impl PredictRequest {
             (None, Some(value)) => (json.slice_ref(value.as_bytes()), Some("application/json".to_owned())),
             _ => return Err(invalid("params: give either image (base64) or document (a text, CSV or JSON)")),
         };
-        Ok(Self {
-            model: fields.model,
-            version: fields.version,
-            body,
-            is_image,
-            content_type,
-            parameters,
-            ignored,
-        })
+        Ok((
+            own,
+            Self {
+                model: fields.model,
+                version: fields.version,
+                body,
+                is_image,
+                content_type,
+                parameters,
+                ignored,
+            },
+        ))
     }
 
     /// Runs the request, and encodes the same response as `/predict`.
@@ -129,6 +147,24 @@ impl PredictRequest {
         let call = PredictCall::new(model, content_type, self.body, self.parameters);
         call.map_err(|rejection| fault(&rejection))?.run(inference, reservation, Output::default()).await
     }
+}
+
+/// Members by name.
+type Members<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Returns the members of the params, and apart from them the JSON of `document`, which may be a large table.
+fn members(json: &[u8]) -> Result<(Members<'_>, Option<&str>), Fault> {
+    let (mut cursor, mut members, mut document) = (Cursor::new(json, "params"), Members::new(), None);
+    cursor.object(|cursor, name| {
+        let is_duplicate = match name {
+            b"document" => document.replace(cursor.raw()?).is_some(),
+            // One more than the limit is kept, which is then reported.
+            _ if members.len() > FIELDS_MAX => cursor.raw().map(|_| false)?,
+            _ => members.insert(String::from_utf8_lossy(name).into_owned(), cursor.value()?).is_some(),
+        };
+        if is_duplicate { Err(cursor.fault(&excerpt(&duplicate(name)))) } else { Ok(()) }
+    })?;
+    cursor.end().map(|()| (members, document))
 }
 
 /// Decodes a base64 image, with or without a data URI prefix.

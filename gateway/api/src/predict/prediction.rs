@@ -17,6 +17,7 @@ use lineside_gateway_core::{
     transport::body::Reservation,
     worker_pool,
 };
+use lineside_json::Cursor;
 use lineside_wire::{
     Datatype, Fault, InputMedia, ModelVersion, Parameter, Parameters, Task, TaskSpec, bytes_elements,
     summary::PredictionJson,
@@ -102,14 +103,17 @@ impl PredictCall {
         let response = inference.run_task(model, input, reservation).await?;
         response
             .encode(0, move |response| {
-                let (document, verdicts) = document::<Verdicts>(response)?;
-                keep(&shared, kept, document);
                 if only_verdict {
+                    let (document, verdicts) = document::<Verdicts>(response)?;
+                    keep(&shared, kept, document);
                     warnings.get_or_init(|| verdicts.warnings.clone());
-                    verdicts.lines().ok_or_else(|| no_verdict(response, spec))
-                } else {
-                    Ok(with_model(response, document))
+                    return verdicts.lines().ok_or_else(|| no_verdict(response, spec));
                 }
+                let document = object(response)?;
+                let mut cursor = Cursor::new(document, "");
+                cursor.raw().and_then(|_| cursor.end()).map_err(|_| response.broken(NOT_AN_OBJECT))?;
+                keep(&shared, kept, document);
+                Ok(with_model(response, document))
             })
             .await
     }

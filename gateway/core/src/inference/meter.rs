@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use lineside_balancer::{InferCall, InferReply};
 use lineside_gateway_upstream::budget::Usage;
+use lineside_json::Cursor;
 use lineside_wire::{Executed, Fault, GeneratedItem, ModelName, Task, duration, split_tensors};
 use memchr::memmem;
-use serde::{Deserialize, de::IgnoredAny};
 use tokio::time::Instant;
 
 use crate::{
@@ -52,13 +52,7 @@ pub(super) fn of_call(call: &InferCall, items: u32, reply: &InferReply) -> Count
     // The rows of a batch share its run.
     let compute_us = reply.report.run_us.saturating_mul(rows) / rows.max(reply.report.batch.into());
     let task = call.params.task.and_then(|_| TaskUse::of(reply)).unwrap_or_default();
-    Counts {
-        requests: 1,
-        rows: rows.max(task.rows.len() as u64),
-        tokens: task.tokens,
-        compute_us,
-        ..Counts::default()
-    }
+    Counts { requests: 1, rows: rows.max(task.rows), tokens: task.tokens, compute_us, ..Counts::default() }
 }
 
 /// Returns what a failed call is charged: nothing, unless it may have run.
@@ -73,13 +67,12 @@ impl From<Counts> for Usage {
 }
 
 /// What only the result of a task tells.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[derive(Default)]
 struct TaskUse {
     /// Of an embedding or a ranking.
     tokens: u64,
     /// Of a table, which only the node parses.
-    rows: Vec<IgnoredAny>,
+    rows: u64,
 }
 
 impl TaskUse {
@@ -88,16 +81,26 @@ impl TaskUse {
         outputs.iter().find_map(|output| match &*output.name {
             Task::TOKEN_COUNT => {
                 let counts = output.bytes.as_chunks().0.iter().map(|it| u64::from(u32::from_le_bytes(*it)));
-                Some(Self { tokens: counts.sum(), rows: Vec::new() })
+                Some(Self { tokens: counts.sum(), rows: 0 })
             }
             Task::PREDICTION => {
                 let json = output.bytes.get(size_of::<u32>()..)?;
                 // This spares other predictions a second parse.
                 let tells = json.starts_with(b"{\"rows\"") || memmem::find(json, b"\"tokens\"").is_some();
-                tells.then(|| serde_json::from_slice(json).ok())?
+                tells.then(|| Self::of_prediction(json).ok())?
             }
             _ => None,
         })
+    }
+
+    fn of_prediction(json: &[u8]) -> Result<Self, Fault> {
+        let mut used = Self::default();
+        Cursor::new(json, "").object(|cursor, name| match name {
+            b"tokens" => cursor.value().map(|tokens| used.tokens = tokens),
+            b"rows" => cursor.array(|cursor| cursor.span().map(|_| used.rows += 1)),
+            _ => cursor.span().map(drop),
+        })?;
+        Ok(used)
     }
 }
 

@@ -65,7 +65,7 @@ impl Inference<'_> {
                 }
             };
             let mut summary = None;
-            match PredictionView::parse(&document) {
+            match PredictionView::parse(if is_unjudged_table(&document) { b"{}" } else { &document }) {
                 Ok(whole) => {
                     whole.each_part(&document, &mut |part, json| {
                         part.word().inspect(|word| shared.metrics.judged(&response_model, version, word));
@@ -161,6 +161,13 @@ impl Request {
             ..self.without_result()
         }
     }
+}
+
+/// Whether a prediction has only rows without verdicts, of which an observer learns nothing. They may be megabytes.
+fn is_unjudged_table(document: &[u8]) -> bool {
+    document.starts_with(br#"{"rows":["#)
+        && document.ends_with(b"]}")
+        && memchr::memmem::find(document, b"verdict").is_none()
 }
 
 /// The first element of a BYTES tensor, truncated to the available bytes.

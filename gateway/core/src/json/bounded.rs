@@ -4,8 +4,9 @@
 //! grow to gigabytes before its entries were counted. One entry beyond the limit is kept, so that the caller can detect
 //! and report the excess. The rest are skipped.
 
-use std::{borrow::Cow, collections::BTreeMap, fmt, marker::PhantomData};
+use std::{collections::BTreeMap, fmt, marker::PhantomData};
 
+pub use lineside_json::Text;
 use serde::{
     Deserialize, Deserializer,
     de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor, value::MapAccessDeserializer},
@@ -91,10 +92,6 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Named<T> {
         deserializer.deserialize_map(Fields::<T>(PhantomData)).map(Named)
     }
 }
-
-/// A string that borrows from the JSON unless it contains escapes.
-#[derive(Debug, Deserialize)]
-pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 
 struct Fields<T>(PhantomData<T>);
 

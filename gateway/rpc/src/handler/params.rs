@@ -3,14 +3,14 @@
 use lineside_wire::{Fault, decode_part};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json, value::RawValue};
+use serde_json::{Value, json};
 
 use crate::jsonrpc;
 
 /// The params of a call, in its transport's encoding.
 #[derive(Clone, Copy)]
 pub(crate) enum EncodedParams<'a> {
-    Json(Option<&'a RawValue>),
+    Json(Option<&'a [u8]>),
     MessagePack(&'a [u8]),
 }
 

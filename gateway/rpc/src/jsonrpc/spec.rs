@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::*;
 
 /// The methods of the examples.
-pub(super) async fn example(call: Call<'_>) -> Outcome {
-    let params: Value = call.params.and_then(|raw| serde_json::from_str(raw.get()).ok()).unwrap_or_default();
+pub(super) async fn example(call: Call) -> Outcome {
+    let params: Value = call.params.and_then(|raw| serde_json::from_slice(&raw).ok()).unwrap_or_default();
     let numbers = || params.as_array().into_iter().flatten().filter_map(Value::as_i64);
     let result = match call.method.as_ref() {
         "subtract" if params.is_array() => json!(numbers().reduce(|a, b| a - b)),
@@ -19,15 +19,15 @@ pub(super) async fn example(call: Call<'_>) -> Outcome {
         "update" | "notify_hello" | "notify_sum" => Value::Null,
         _ => return Err(Fault::new(FaultCode::MethodNotFound, "Method not found")),
     };
-    Ok(serde_json::value::to_raw_value(&result).expect("JSON"))
+    Ok(serde_json::to_vec(&result).expect("JSON"))
 }
 
-pub(super) async fn answer<'a, F, R>(body: &'a [u8], handle: F) -> Option<Vec<u8>>
+pub(super) async fn answer<F, R>(body: &[u8], handle: F) -> Option<Vec<u8>>
 where
-    F: Fn(Call<'a>) -> R,
+    F: Fn(Call) -> R,
     R: Future<Output = Outcome>,
 {
-    Document::read(body).answer(handle).await
+    Document::read(&bytes::Bytes::copy_from_slice(body)).answer(handle).await
 }
 
 pub(super) fn block_on<F: Future>(future: F) -> F::Output {

@@ -61,8 +61,7 @@ fn nothing_that_is_sent_comes_back_longer_than_an_id_or_a_message_may_be() {
         |letters: usize| format!(r#"{{"jsonrpc":"2.0","method":"get_data","id":"{}"}}"#, "x".repeat(letters));
     assert!(respond(&long(ID_BYTES_MAX - 2)).is_some_and(|answer| answer["result"].is_array()));
     assert_eq!(respond(&long(ID_BYTES_MAX - 1)), Some(error(-32600, &Value::Null)));
-    let repeats =
-        |_: Call<'_>| std::future::ready(Err(Fault::new(FaultCode::InvalidParams, "ä".repeat(5_000))));
+    let repeats = |_: Call| std::future::ready(Err(Fault::new(FaultCode::InvalidParams, "ä".repeat(5_000))));
     let response = block_on(answer(long(1).as_bytes(), repeats)).expect("an answer");
     assert!(response.len() < 2_500, "{} bytes", response.len());
 }
@@ -102,8 +101,8 @@ fn a_batch_has_an_end_and_its_calls_run_side_by_side() {
     let barrier = tokio::sync::Barrier::new(2);
     let order = Mutex::new(Vec::new());
     let body = batch(2);
-    let meet = |call: Call<'_>| {
-        let method = call.method.into_owned();
+    let meet = |call: Call| {
+        let method = call.method;
         let barrier = &barrier;
         let order = &order;
         async move {

@@ -2,7 +2,6 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use bytes::Bytes;
 use lineside_gateway_api::fields::RPC_FIELDS;
 use lineside_gateway_core::{
     flight::source::Source,
@@ -29,12 +28,12 @@ const OWN_FIELDS: &[Field] =
     &[Field::honoured("model"), Field::honoured("version"), Field::honoured("prompt")];
 
 impl RpcContext<'_> {
-    pub(super) async fn generate(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
-        let repaired = call.params.and_then(repaired);
-        let (extra, options, params) = text(repaired.as_deref().or(call.params))?;
+    pub(super) async fn generate(&self, call: &Call, logged: &mut LoggedRequest) -> Outcome {
+        let repaired = call.params.clone().map(repair_surrogates);
+        let (extra, options, params) = text(repaired.as_deref())?;
         let prompt = params.prompt()?;
         let TextParams { model, version, .. } = params;
-        let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
+        let items = self.items.as_ref().zip(call.id.as_deref()).filter(|_| extra.stream);
         if extra.stream && self.items.is_none() {
             let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
             return Err(Fault::new(FaultCode::InvalidParams, text));
@@ -56,31 +55,25 @@ impl RpcContext<'_> {
                 GeneratedText { reasoning, tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
             }
         };
-        let json = serde_json::to_string(&GeneratedText { source, ..generated })
+        let json = serde_json::to_vec(&GeneratedText { source, ..generated })
             .map_err(|error| encoding_fault(&error))?;
         let reservation = self.shard.shared.bodies.reserve(json.len())?;
         self.hold(json, reservation)
     }
 }
 
-/// Returns a copy of `params` with lone surrogates repaired, or `None` if no escape could be one.
-fn repaired(params: &RawValue) -> Option<Box<RawValue>> {
-    let json = Some(params.get()).filter(|json| json.contains(r"\ud") || json.contains(r"\uD"))?;
-    serde_json::from_slice(&repair_surrogates(Bytes::copy_from_slice(json.as_bytes()))).ok()
-}
-
 /// Parses the params of `generate_text`. Pure.
 ///
 /// # Errors
 /// A param is invalid. The message names it.
-pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, TextParams<'_>), Fault> {
+pub fn text(params: Option<&[u8]>) -> Result<(Extra, GenerationOptions, TextParams<'_>), Fault> {
     let params = by_name(params)?;
     let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
-    let text: TextParams<'_> = serde_json::from_str(params).map_err(invalid)?;
+    let text: TextParams<'_> = serde_json::from_slice(params).map_err(invalid)?;
     let fields = if text.messages.is_some() { MESSAGES_FIELDS } else { PROMPT_FIELDS };
     // The reasoning stays in `text`.
-    let options = GenerationOptions::read(&[OWN_FIELDS, RPC_FIELDS, fields], params.as_bytes(), false)?;
-    Ok((Extra::read(params)?, options, text))
+    let options = GenerationOptions::read(&[OWN_FIELDS, RPC_FIELDS, fields], params, false)?;
+    Ok((jsonrpc::params(Some(params))?, options, text))
 }
 
 /// The params of `generate_text`, in addition to [`GenerationOptions`] and [`Extra`].

@@ -35,7 +35,7 @@ use tokio::time::Instant;
 use super::table;
 use crate::{
     handler::{EncodedParams, Method, Request, Serve, Wire},
-    jsonrpc::{self, Body, Call, Document, Id, Outcome, by_name},
+    jsonrpc::{Call, Document, Id, Outcome, by_name},
     services::Shard,
     socket::{Out, Outbox},
 };
@@ -56,9 +56,9 @@ pub fn answer<'a>(
         let read = async {
             let (bytes, reservation) = ctx.json().await?;
             let (permit, affinity) = (ctx.enter()?, headers::affinity(&ctx.head.headers)?);
-            Ok::<_, Rejection>((Body::read(bytes).await, reservation, permit, affinity))
+            Ok::<_, Rejection>((Document::read_in_pool(bytes).await, reservation, permit, affinity))
         };
-        let (body, reservation, _permit, affinity) = match read.await {
+        let (document, reservation, _permit, affinity) = match read.await {
             Ok(read) => read,
             Err(rejection) => {
                 counted.end(&(&rejection).into());
@@ -67,7 +67,6 @@ pub fn answer<'a>(
         };
         // From here on, the calls count in the request's place.
         counted.discard();
-        let document = body.document();
         count_invalid(&shard.shared, Some(ctx.caller), &document);
         let entries = document.entries().len();
         let in_batch = (entries > 1).then(|| ctx.caller.in_batch(1));
@@ -90,7 +89,7 @@ pub fn answer<'a>(
             )
             .await;
         // Release the request's memory first, so that the response can reserve it.
-        drop((body, reservation));
+        drop(reservation);
         let mut response = match encoded {
             Some(json) => {
                 let reservation = context.reserve_response(json.len())?;
@@ -108,7 +107,7 @@ pub fn answer<'a>(
 }
 
 /// Counts the entries of a document that are not calls. A document that is invalid as a whole counts once.
-pub(crate) fn count_invalid(shared: &Shared, caller: Option<&Caller>, document: &Document<'_>) {
+pub(crate) fn count_invalid(shared: &Shared, caller: Option<&Caller>, document: &Document) {
     if let Document::Refused(fault) = document {
         shared.count_request(caller, &fault.into());
     }
@@ -118,11 +117,11 @@ pub(crate) fn count_invalid(shared: &Shared, caller: Option<&Caller>, document: 
 }
 
 /// Runs a call, and counts it for its API key unless it is a health check.
-pub(crate) async fn count_call<'a, R: Future<Output = Outcome>>(
+pub(crate) async fn count_call<R: Future<Output = Outcome>>(
     shared: &Arc<Shared>,
     caller: Option<&Caller>,
-    call: Call<'a>,
-    run: impl FnOnce(Call<'a>) -> R,
+    call: Call,
+    run: impl FnOnce(Call) -> R,
 ) -> Outcome {
     let counted = (call.method != method::HEALTH).then(|| CountedCall::new(shared, caller));
     let outcome = run(call).await;
@@ -266,7 +265,7 @@ impl<'a> RpcContext<'a> {
 
 impl RpcContext<'_> {
     /// Admits and runs one call.
-    pub(crate) async fn call(&self, call: Call<'_>) -> Outcome {
+    pub(crate) async fn call(&self, call: Call) -> Outcome {
         // A lookup's token pays for no other method.
         let is_marked = self
             .headers
@@ -282,7 +281,7 @@ impl RpcContext<'_> {
         self.run(row, &call).await
     }
 
-    async fn run(&self, row: &Method, call: &Call<'_>) -> Outcome {
+    async fn run(&self, row: &Method, call: &Call) -> Outcome {
         let shared = &*self.shard.shared;
         match &row.serve {
             Serve::Function(function) => {
@@ -295,10 +294,11 @@ impl RpcContext<'_> {
                     headers: self.headers,
                     query: self.query,
                 };
-                let json = function.call(request, EncodedParams::Json(call.params)).await?.to_json();
+                let json =
+                    function.call(request, EncodedParams::Json(call.params.as_deref())).await?.to_json();
                 let json = json.map_err(|error| encoding_fault(&error))?;
                 let reservation = shared.bodies.reserve(json.len())?;
-                self.hold(json, reservation)
+                self.hold(json.into_bytes(), reservation)
             }
             // These are authorised once their own decoder has found the model.
             Serve::Infer(_) => {
@@ -321,8 +321,8 @@ impl RpcContext<'_> {
         }
     }
 
-    pub(crate) fn logged(&self, call: &Call<'_>) -> LoggedRequest {
-        let json = call.id.map(RawValue::get);
+    pub(crate) fn logged(&self, call: &Call) -> LoggedRequest {
+        let json = call.id.as_deref().map(RawValue::get);
         let call_id = json.unwrap_or_default().trim_matches('"');
         let call_id = call_id.char_indices().nth(ID_CHARS_MAX).map_or(call_id, |(end, _)| &call_id[..end]);
         let route = if self.wire == Wire::Socket { endpoints::RPC_SOCKET } else { endpoints::RPC };
@@ -341,12 +341,7 @@ impl RpcContext<'_> {
     }
 
     /// Returns the inference service for one call.
-    pub(super) fn inference(
-        &self,
-        call: &Call<'_>,
-        logged: &mut LoggedRequest,
-        extra: &Extra,
-    ) -> Inference<'_> {
+    pub(super) fn inference(&self, call: &Call, logged: &mut LoggedRequest, extra: &Extra) -> Inference<'_> {
         let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
         logged.ids.set_trace(traceparent.as_deref());
         let traceparent =
@@ -361,17 +356,16 @@ impl RpcContext<'_> {
         Inference::new(&self.shard.gateway, self.caller, envelope).after_upload(self.upload)
     }
 
-    async fn infer(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
+    async fn infer(&self, call: &Call, logged: &mut LoggedRequest) -> Outcome {
         let bodies = &self.shard.shared.bodies;
-        let json_bytes = call.params.map_or(0, |params| params.get().len());
-        let (extra, request) = if worker_pool::is_large(json_bytes) {
-            // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
-            let (reservation, params) = (bodies.reserve(json_bytes)?, call.params.map(RawValue::to_owned));
-            worker_pool::run(json_bytes, move || (inference(params.as_deref()), reservation).0).await?
-        } else {
-            inference(call.params)?
-        };
-        let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
+        let params = call.params.clone();
+        let json_bytes = params.as_ref().map_or(0, Bytes::len);
+        // The pool keeps the params if the call is cancelled.
+        let reservation =
+            worker_pool::is_large(json_bytes).then(|| bodies.reserve(json_bytes)).transpose()?;
+        let (extra, request) =
+            worker_pool::run(json_bytes, move || (inference(params.as_deref()), reservation).0).await?;
+        let items = self.items.as_ref().zip(call.id.as_deref()).filter(|_| extra.stream);
         if extra.stream && self.items.is_none() {
             let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
             return Err(Fault::new(FaultCode::InvalidParams, text));
@@ -394,11 +388,7 @@ impl RpcContext<'_> {
         let write = move |id: Option<&str>| {
             let json = oip::write(reply, id, &wants)?.json;
             reservation.grow(json.len()).map_err(has_run)?;
-            let json = String::from_utf8(json).map_err(|error| encoding_fault(&error))?;
-            Ok::<_, Fault>((
-                RawValue::from_string(json).map_err(|error| encoding_fault(&error))?,
-                reservation,
-            ))
+            Ok::<_, Fault>((json, reservation))
         };
         // The worker owns what it reads, and the record needs the id afterwards.
         let id = logged.ids.body.take();
@@ -406,18 +396,14 @@ impl RpcContext<'_> {
         logged.ids.body = id;
         let (json, reservation) = written?;
         match items {
-            Some((outbox, id)) => stream(outbox, id, json, reservation).await,
-            None => self.hold_raw(json, reservation),
+            Some((outbox, id)) => stream(outbox, id, &json, reservation).await,
+            None => self.hold(json, reservation),
         }
     }
 
-    /// Converts `json` to a result, and holds its reservation until the response is written.
-    pub(super) fn hold(&self, json: String, reservation: Reservation) -> Outcome {
-        self.hold_raw(RawValue::from_string(json).map_err(|error| encoding_fault(&error))?, reservation)
-    }
-
-    pub(super) fn hold_raw(&self, json: Box<RawValue>, reservation: Reservation) -> Outcome {
-        self.spend(json.get().len())?;
+    /// Returns `json` as a result, and holds its reservation until the response is written.
+    pub(super) fn hold(&self, json: Vec<u8>, reservation: Reservation) -> Outcome {
+        self.spend(json.len())?;
         self.keep(reservation);
         Ok(json)
     }
@@ -427,25 +413,20 @@ impl RpcContext<'_> {
 ///
 /// # Errors
 /// A param is invalid. The message names it and the expected value.
-pub fn inference(params: Option<&RawValue>) -> Result<(Extra, InferRequest), Fault> {
-    let params = by_name(params)?;
-    Ok((Extra::read(params)?, oip::parse_named(params)?))
+pub fn inference(params: Option<&[u8]>) -> Result<(Extra, InferRequest), Fault> {
+    oip::parse_named(by_name(params)?)
 }
 
 /// Streams an inference's result as a single item, and returns the final response.
-async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, reservation: Reservation) -> Outcome {
-    #[derive(Serialize)]
-    struct Item<'a> {
-        id: Id<'a>,
-        number: u64,
-        item: Box<RawValue>,
-    }
+async fn stream(outbox: &Outbox, id: Id<'_>, item: &[u8], reservation: Reservation) -> Outcome {
     #[derive(Serialize)]
     struct StreamEnd {
         items: u64,
     }
 
-    let text = jsonrpc::notification(ITEM, &Item { id, number: 0, item });
+    // `serde_json` would validate the item once more.
+    let head = format!(r#"{{"jsonrpc":"2.0","method":"{ITEM}","params":{{"id":{id},"number":0,"item":"#);
+    let text = [head.as_bytes(), item, b"}}"].concat();
     // Fails only if the connection has closed, which also cancels this call.
     drop(outbox.send(Out::Text(text, Some(reservation))).await);
     result(&StreamEnd { items: 1 })
@@ -453,37 +434,36 @@ async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, reservation: R
 
 /// Serialises the result of a method that this crate defines.
 pub fn result<T: Serialize>(value: &T) -> Outcome {
-    serde_json::value::to_raw_value(value).map_err(|error| encoding_fault(&error))
+    serde_json::to_vec(value).map_err(|error| encoding_fault(&error))
 }
 
 /// The inference params beyond the Open Inference Protocol's. A WebSocket message has no headers to carry them.
 #[derive(Default, Deserialize)]
 pub struct Extra {
     #[serde(default)]
-    timeout_ms: Option<u32>,
+    timeout_ms: Option<TimeoutMs>,
     #[serde(default)]
     traceparent: Option<String>,
     #[serde(default)]
     pub(super) stream: bool,
 }
 
-impl Extra {
-    /// # Errors
-    /// A field is present but invalid.
-    pub(super) fn read(params: &str) -> Result<Self, Fault> {
-        let extra: Self = serde_json::from_str(params)
-            .map_err(|error| Fault::new(FaultCode::InvalidParams, format!("params: {error}")))?;
-        match extra.timeout_ms {
-            Some(0) => {
-                let text = "params: timeout_ms must be a whole number of milliseconds, 1 or more";
-                Err(Fault::new(FaultCode::InvalidParams, text))
-            }
-            _ => Ok(extra),
-        }
-    }
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "u32")]
+struct TimeoutMs(Duration);
 
+impl TryFrom<u32> for TimeoutMs {
+    type Error = &'static str;
+
+    fn try_from(ms: u32) -> Result<Self, Self::Error> {
+        let timeout = (ms > 0).then(|| Self(Duration::from_millis(ms.into())));
+        timeout.ok_or("timeout_ms must be a whole number of milliseconds, 1 or more")
+    }
+}
+
+impl Extra {
     pub(super) fn timeout(&self) -> Option<Duration> {
-        self.timeout_ms.map(|ms| Duration::from_millis(ms.into()))
+        self.timeout_ms.map(|TimeoutMs(timeout)| timeout)
     }
 
     pub(super) fn traceparent(&self) -> Option<String> {

@@ -9,7 +9,6 @@ use lineside_gateway_core::{admission::auth::Permission, cluster::Order, inferen
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 use serde::Serialize;
-use serde_json::value::RawValue;
 
 use self::listed::{EMBED, GENERATE, INFER, JOB, LIST_JOBS, PREDICT, RERANK, SUBMIT, SUBSCRIBE, WATCH_JOB};
 use super::{cluster, models, requests, services, upstreams, usage};
@@ -223,7 +222,7 @@ pub(crate) fn rows() -> impl Iterator<Item = &'static Method> {
 ///
 /// # Errors
 /// There is no such method, or the params are invalid.
-pub fn check_params(name: &str, params: Option<&RawValue>) -> Result<(), Fault> {
+pub fn check_params(name: &str, params: Option<&[u8]>) -> Result<(), Fault> {
     let Serve::Function(function) = &lookup(name, Wire::Socket)?.serve else { return Ok(()) };
     (function.check)(EncodedParams::Json(params))
 }

@@ -9,46 +9,42 @@ use lineside_gateway_core::{
     request_log::LoggedRequest,
     worker_pool,
 };
-use serde_json::value::RawValue;
 
-use super::json::{Extra, RpcContext, encoding_fault};
-use crate::jsonrpc::{Call, Outcome, by_name};
+use super::json::{Extra, RpcContext};
+use crate::jsonrpc::{Call, Outcome, by_name, params};
 
 impl RpcContext<'_> {
-    pub(super) async fn task(
-        &self,
-        route: TaskRoute,
-        call: &Call<'_>,
-        logged: &mut LoggedRequest,
-    ) -> Outcome {
-        let params = by_name(call.params)?;
-        // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
-        let reservation = self.shard.shared.bodies.reserve(params.len())?;
-        let params = params.to_owned();
-        let (extra, json, reservation) =
-            worker_pool::run(params.len(), move || (Extra::read(&params), Bytes::from(params), reservation))
-                .await;
-        let extra = extra?;
-        if extra.stream {
-            return Err(invalid(
-                "params: this method has one result, which is not streamed: leave stream out",
-            ));
-        }
-        let inference = self.inference(call, logged, &extra);
+    pub(super) async fn task(&self, route: TaskRoute, call: &Call, logged: &mut LoggedRequest) -> Outcome {
+        by_name(call.params.as_deref())?;
+        let json = call.params.clone().unwrap_or(Bytes::from_static(b"{}"));
+        // The pool keeps the params if the call is cancelled.
+        let reservation = self.shard.shared.bodies.reserve(json.len())?;
+        let inference = |extra: Extra, logged: &mut LoggedRequest| {
+            if extra.stream {
+                return Err(invalid(
+                    "params: this method has one result, which is not streamed: leave stream out",
+                ));
+            }
+            Ok(self.inference(call, logged, &extra))
+        };
+        let read_extra = |json: Bytes| worker_pool::run(json.len(), move || params::<Extra>(Some(&json)));
         let outcome = match route {
             TaskRoute::Predict => {
-                let (request, reservation) = PredictRequest::decode(json, reservation).await?;
+                let ((extra, request), reservation) = PredictRequest::decode(json, reservation).await?;
+                let inference = inference(extra, logged)?;
                 self.ignore(&request.ignored);
                 logged.is_for(&request.model);
                 request.run(inference, reservation).await
             }
             TaskRoute::Embed => {
+                let inference = inference(read_extra(json.clone()).await?, logged)?;
                 let (request, reservation) = EmbeddingsRequest::decode(json, reservation).await?;
                 self.ignore(request.ignored());
                 logged.is_for(&request.model);
                 request.run(inference, reservation).await
             }
             TaskRoute::Rerank => {
+                let inference = inference(read_extra(json.clone()).await?, logged)?;
                 let (mut request, reservation) =
                     RerankRequest::decode(json, reservation, RerankApi::CohereV2).await?;
                 self.ignore(&request.ignored);
@@ -60,11 +56,6 @@ impl RpcContext<'_> {
         let TaskBody { bytes, room: reservation, flight } =
             outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
-        let check = move |bytes| {
-            let json = String::from_utf8(bytes).map_err(|error| encoding_fault(&error))?;
-            RawValue::from_string(json).map_err(|error| encoding_fault(&error))
-        };
-        let (json, reservation) = worker_pool::run(bytes.len(), move || (check(bytes), reservation)).await;
-        self.hold_raw(json?, reservation)
+        self.hold(bytes, reservation)
     }
 }

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     handler::Wire,
-    jsonrpc::{self, Body, Call, Document, Id, Outcome},
+    jsonrpc::{self, Call, Document, Id, Outcome},
     methods::{
         self,
         json::RpcContext,
@@ -117,8 +117,7 @@ impl Session {
         admitted: oneshot::Sender<()>,
     ) {
         let SocketClient { shard, timeout, traceparent, affinity, .. } = &self.client;
-        let (bytes, body) = (text.len() as u64, Body::read(text).await);
-        let document = body.document();
+        let (bytes, document) = (text.len() as u64, Document::read_in_pool(text).await);
         let Ok(permits) = self.permits.acquire_many(permits_needed(&document)).await else { return };
         // A shard has one thread, so the reader resumes only when this task yields, with every call's id registered.
         let _sent = admitted.send(());
@@ -151,7 +150,7 @@ impl Session {
             )
             .await;
         // Release the message's memory first, so that the response can reserve it.
-        drop((body, reservation));
+        drop(reservation);
         if let Some(json) = response {
             let out = match context.reserve_response(json.len()) {
                 Ok(reservation) => Out::Text(json, Some(reservation)),
@@ -176,7 +175,7 @@ impl Session {
         caller.map_err(|rejection| Fault::new(FaultCode::PermissionDenied, rejection.message()))
     }
 
-    async fn reject(&self, document: Document<'_>, fault: &Fault) {
+    async fn reject(&self, document: Document, fault: &Fault) {
         let shared = &self.client.shard.shared;
         methods::json::count_invalid(shared, None, &document);
         let reject = |call| methods::json::count_call(shared, None, call, |_| ready(Err(fault.clone())));
@@ -191,17 +190,17 @@ impl Session {
         context: &RpcContext<'_>,
         limit_fault: Option<&Fault>,
         watches: &Mutex<Vec<Watch>>,
-        call: Call<'_>,
+        call: Call,
     ) -> Outcome {
         match &*call.method {
-            method::CANCEL => return self.cancel(call.params),
-            UNSUBSCRIBE => return self.unsubscribe(call.params),
+            method::CANCEL => return self.cancel(call.params.as_deref()),
+            UNSUBSCRIBE => return self.unsubscribe(call.params.as_deref()),
             _ => {}
         }
         if let Some(fault) = limit_fault {
             return Err(fault.clone());
         }
-        let guard = call.id.map(|id| CallGuard::new(&self.running, id));
+        let guard = call.id.as_deref().map(|id| CallGuard::new(&self.running, id));
         let cancelled = async {
             match &guard {
                 Some(guard) => guard.token.cancelled().await,
@@ -224,7 +223,7 @@ impl Session {
         }
     }
 
-    fn cancel(&self, params: Option<&RawValue>) -> Outcome {
+    fn cancel(&self, params: Option<&[u8]>) -> Outcome {
         let Cancel { id } = jsonrpc::params(params)?;
         let id = key(id);
         self.running.lock().cancel(&id);
@@ -232,14 +231,14 @@ impl Session {
     }
 
     /// Opens a subscription, whose updates start after the response.
-    fn subscribe(&self, context: &RpcContext<'_>, watches: &Mutex<Vec<Watch>>, call: &Call<'_>) -> Outcome {
+    fn subscribe(&self, context: &RpcContext<'_>, watches: &Mutex<Vec<Watch>>, call: &Call) -> Outcome {
         let RpcContext { shard, caller, .. } = context;
         shard.admit(caller, Cost::ONE, || context.logged(call))?;
         let row = table::lookup(&call.method, Wire::Socket)?;
         row.authorize(&shard.shared, caller)?;
         let subject = match row.name {
             JOBS_SUBSCRIBE => {
-                let SubscribeParams { cursor } = jsonrpc::params(call.params)?;
+                let SubscribeParams { cursor } = jsonrpc::params(call.params.as_deref())?;
                 let service = shard.job_service(caller).under(context.base()?);
                 Subject::Jobs(Box::new(Feed::new(service, &cursor)?))
             }
@@ -258,7 +257,7 @@ impl Session {
         methods::json::result(&Subscription { subscription: number.to_string() })
     }
 
-    fn unsubscribe(&self, params: Option<&RawValue>) -> Outcome {
+    fn unsubscribe(&self, params: Option<&[u8]>) -> Outcome {
         let Subscription { subscription } = jsonrpc::params(params)?;
         let number = subscription.parse().ok();
         let open = number.is_some_and(|number| self.watches().close(number));
@@ -282,8 +281,8 @@ impl Session {
 
 /// Returns the permits that a message needs: one per entry, except for control notifications. These have no response,
 /// and cancellation must work even when no permit is free.
-fn permits_needed(document: &Document<'_>) -> u32 {
-    let needs = |entry: &&Result<Call<'_>, _>| match entry {
+fn permits_needed(document: &Document) -> u32 {
+    let needs = |entry: &&Result<Call, _>| match entry {
         Ok(call) => call.id.is_some() || !call.method.starts_with(CONTROL_PREFIX),
         Err(_) => true,
     };
@@ -401,7 +400,7 @@ mod tests {
 
     #[test]
     fn a_message_needs_a_place_for_each_entry_that_works_or_is_answered() {
-        let needs = |text: &str| permits_needed(&Document::read(text.as_bytes()));
+        let needs = |text: &str| permits_needed(&Document::read(&text.to_owned().into()));
         let call = r#"{"jsonrpc":"2.0","method":"infer","id":1}"#;
         let notification = r#"{"jsonrpc":"2.0","method":"infer"}"#;
         let cancel = r#"{"jsonrpc":"2.0","method":"$/cancelRequest","params":{"id":1}}"#;

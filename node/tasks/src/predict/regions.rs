@@ -16,7 +16,7 @@ use super::{
     DecodedImage, Options, Output, Predictor,
     geometry::Placement,
     numbers, predictions,
-    resample::{THREAD_BYTES_MIN, bytes_read, in_parallel},
+    resample::{THREAD_BYTES_MIN, bytes_read},
 };
 use crate::{
     context::TaskContext,
@@ -146,14 +146,12 @@ impl Predictor {
         threads: usize,
     ) -> Result<Vec<Crop>, TaskError> {
         let each = (threads / regions.len()).max(1);
-        let mut crops: Vec<_> = regions.iter().map(|_| None).collect();
-        in_parallel(regions.iter().zip(&mut crops), threads.min(regions.len()), |(region, crop)| {
+        let crops = crate::parallel::map(regions, threads, |region| {
             let raster = image.crop(*region, self.input.is_gray());
             let checked = self.image_check.as_ref().map(|check| check.check(&raster));
-            let tensors = self.input.tensors(&raster, each);
-            *crop = Some(tensors.map(|(inputs, placement)| Crop { inputs, placement, checked }));
+            self.input.tensors(&raster, each).map(|(inputs, placement)| Crop { inputs, placement, checked })
         });
-        crops.into_iter().map(|crop| crop.expect("every item is visited")).collect()
+        crops.into_iter().collect()
     }
 
     /// The outputs for each crop. `None` where a batch of several failed, or its outputs have no row for each.

@@ -3,9 +3,7 @@
 //! The pixels equal Pillow's, or OpenCV's for [`Filter::Linear`], which takes the same fixed-point arithmetic and order
 //! of passes. Only the pixels inside the input are computed, so memory does not depend on the image's proportions.
 
-use std::{collections::VecDeque, f64::consts::PI, ops::Range, thread};
-
-use parking_lot::Mutex;
+use std::{collections::VecDeque, f64::consts::PI, ops::Range};
 
 use super::{
     geometry::{Axis, Placement},
@@ -15,9 +13,10 @@ use super::{
     settings::Filter,
     simd::{Horizontal, PILLOW_BITS, ROWS, Taps, vectorized, vertical},
 };
+use crate::parallel;
 
 /// Least bytes for a thread to read. They take about 0.2 ms, a few times what it takes to start the thread.
-pub(super) const THREAD_BYTES_MIN: f64 = 2e6;
+pub(super) const THREAD_BYTES_MIN: f64 = 4e5;
 
 /// A weight of 1 in OpenCV.
 const OPENCV_ONE: f32 = 2048.0;
@@ -94,21 +93,7 @@ fn resize(image: &Raster<'_>, placement: &Placement, filter: Filter, threads: us
 fn in_bands<T: Sync>(rows: &[T], bytes: &mut [u8], threads: usize, fill: impl Fn(&[T], &mut [u8]) + Sync) {
     let (height, row_bytes) = (rows.len().div_ceil(threads), bytes.len() / rows.len());
     let bands = rows.chunks(height).zip(bytes.chunks_mut(height * row_bytes));
-    in_parallel(bands, threads, |(rows, band)| fill(rows, band));
-}
-
-/// Calls `each` for every item, on `threads` threads. The calling thread is one of them.
-pub(super) fn in_parallel<T>(items: impl Iterator<Item = T> + Send, threads: usize, each: impl Fn(T) + Sync) {
-    let items = Mutex::new(items);
-    let next = || items.lock().next();
-    let work = || std::iter::from_fn(next).for_each(&each);
-    thread::scope(|scope| {
-        for _ in 1..threads {
-            // If a thread cannot start, the others take its items.
-            drop(thread::Builder::new().name("lineside-resize".to_owned()).spawn_scoped(scope, work));
-        }
-        work();
-    });
+    parallel::map(bands, threads, |(rows, band)| fill(rows, band));
 }
 
 /// Columns first, then rows, rounded to 8 bits in between.

@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::cell::{Row, Value, bare, composed};
+use super::{
+    cell::{bare, composed},
+    rows::{Column, Row, Rows},
+};
 
 /// The categories of each column that has any.
 #[derive(Debug, Default)]
@@ -27,22 +30,22 @@ impl Categories {
     }
 
     /// Replaces each unknown text by the one category that differs from it only in its [`canonical`] form.
-    pub(super) fn respell(&self, row: &mut Row) {
+    pub(super) fn respell(&self, rows: &mut Rows) {
         for (column, Vocabulary { exact, by_form }) in &self.0 {
-            if let Value::Text(text) = &mut row.values[*column]
-                && !exact.contains(text.as_str())
-                && let Some(Some(category)) = by_form.get(&canonical(text))
-            {
-                text.clone_from(category);
+            let Column::Texts(texts) = &mut rows.columns[*column] else { continue };
+            for text in texts.iter_mut().filter(|text| !exact.contains(text.as_str())) {
+                if let Some(Some(category)) = by_form.get(&canonical(text)) {
+                    text.clone_from(category);
+                }
             }
         }
     }
 
     /// The columns of a row whose values are not among their categories, with those values.
-    pub(super) fn unknown(&self, row: &Row) -> impl Iterator<Item = (usize, String)> {
-        self.0.iter().filter_map(|(column, vocabulary)| {
-            let value = row.values[*column].to_string();
-            (!vocabulary.exact.contains(&value)).then_some((*column, value))
+    pub(super) fn unknown(&self, row: Row<'_>) -> impl Iterator<Item = (usize, String)> {
+        self.0.iter().filter_map(move |(column, vocabulary)| {
+            let value = row.text(*column);
+            (!vocabulary.exact.contains(&*value)).then(|| (*column, value.into_owned()))
         })
     }
 }
@@ -55,7 +58,10 @@ fn canonical(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::cell::Position;
+    use crate::table::{
+        cell::{ColumnType, Position, Value},
+        columns::Columns,
+    };
 
     #[test]
     fn a_text_is_respelled_only_into_the_one_category_that_it_can_mean() {
@@ -73,10 +79,14 @@ mod tests {
             ("tap ", None),
             ("TRUE", None),
         ] {
-            let mut row = Row { position: Position::Row(1), values: vec![Value::Text(sent.to_owned())] };
-            categories.respell(&mut row);
-            assert_eq!(row.values[0].to_string(), expected.unwrap_or(sent));
-            assert_eq!(categories.unknown(&row).count(), usize::from(expected.is_none()), "{sent:?}");
+            let types = vec![ColumnType { datatype: lineside_wire::Datatype::Bytes, is_nullable: false }];
+            let mut rows = Rows::new(&Columns { types, names: None }, 1);
+            rows.begin_row(Position::Row(1));
+            rows.push(0, Value::Text(sent.to_owned()));
+            categories.respell(&mut rows);
+            let row = rows.all().rows().next().unwrap();
+            assert_eq!(row.text(0), expected.unwrap_or(sent));
+            assert_eq!(categories.unknown(row).count(), usize::from(expected.is_none()), "{sent:?}");
         }
     }
 }

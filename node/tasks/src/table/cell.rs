@@ -1,4 +1,4 @@
-//! The values of a row, and how a cell becomes one of its column's type. Pure.
+//! How a cell becomes a value of its column's type. Pure.
 
 use std::fmt;
 
@@ -18,8 +18,8 @@ const MISSING: [&str; 9] = ["", "nan", "na", "n/a", "<na>", "null", "none", "#n/
 const TRUE: [&str; 3] = ["true", "wahr", "vrai"];
 const FALSE: [&str; 3] = ["false", "falsch", "faux"];
 
-/// Above this, a double no longer holds every integer.
-const EXACT_INTEGER_MAX: f64 = (1_u64 << 53) as f64;
+/// Above this, a double may be another integer rounded.
+const EXACT_INTEGER_MAX: i64 = (1 << 53) - 1;
 
 /// A cell, in the type of its column.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,23 +28,6 @@ pub(super) enum Value {
     /// Also a boolean, as 0 or 1.
     Integer(i64),
     Text(String),
-}
-
-impl fmt::Display for Value {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Float(float) => float.fmt(f),
-            Self::Integer(integer) => integer.fmt(f),
-            Self::Text(text) => text.fmt(f),
-        }
-    }
-}
-
-/// A row, with a value for each of the model's columns in the model's order.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Row {
-    pub(super) position: Position,
-    pub(super) values: Vec<Value>,
 }
 
 /// Where the sender finds a row. Counted from 1.
@@ -118,19 +101,35 @@ impl ColumnType {
 
     fn number(self, normal: &str) -> Result<Value, TaskError> {
         let float: f64 = normal.parse().map_err(|_| TaskError::Sent(not_a_number(normal)))?;
-        let integer = || {
-            let is_whole = float.fract() == 0.0 && float.abs() < EXACT_INTEGER_MAX;
-            normal.parse().ok().or(is_whole.then_some(float as i64))
+        let large_integer =
+            || normal.parse().ok().filter(|_| self.datatype == Datatype::Int64).map(Value::Integer);
+        self.of_float(float).or_else(large_integer).ok_or_else(|| {
+            let expected = match self.datatype {
+                Datatype::Bool => "true, false, 1 or 0",
+                Datatype::Int32 => "a whole number of 32 bits",
+                Datatype::Int64 => "a whole number of 64 bits",
+                Datatype::Fp32 => "a finite FP32",
+                _ => "a finite FP64",
+            };
+            TaskError::Sent(format!("the model takes {expected}, not {}", quoted(normal)))
+        })
+    }
+
+    /// The value of a number, if the column holds it, and a double is exact enough.
+    #[inline]
+    pub(super) fn of_float(self, float: f64) -> Option<Value> {
+        let within = |min: i64, max: i64| {
+            let integer = float as i64;
+            (integer as f64 == float && (min..=max).contains(&integer)).then_some(Value::Integer(integer))
         };
-        let within = |min: i64, max: i64| integer().filter(|it| (min..=max).contains(it)).map(Value::Integer);
-        let (value, expected) = match self.datatype {
-            Datatype::Bool => (within(0, 1), "true, false, 1 or 0"),
-            Datatype::Int32 => (within(i32::MIN.into(), i32::MAX.into()), "a whole number of 32 bits"),
-            Datatype::Int64 => (within(i64::MIN, i64::MAX), "a whole number of 64 bits"),
-            Datatype::Fp32 => ((float as f32).is_finite().then_some(Value::Float(float)), "a finite FP32"),
-            _ => (float.is_finite().then_some(Value::Float(float)), "a finite FP64"),
-        };
-        value.ok_or_else(|| TaskError::Sent(format!("the model takes {expected}, not {}", quoted(normal))))
+        match self.datatype {
+            Datatype::Fp32 => (float as f32).is_finite().then_some(Value::Float(float)),
+            Datatype::Fp64 => float.is_finite().then_some(Value::Float(float)),
+            Datatype::Bool => within(0, 1),
+            Datatype::Int32 => within(i32::MIN.into(), i32::MAX.into()),
+            Datatype::Int64 => within(-EXACT_INTEGER_MAX, EXACT_INTEGER_MAX),
+            _ => None,
+        }
     }
 }
 

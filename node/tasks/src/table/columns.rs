@@ -11,7 +11,7 @@ pub(super) const COLUMNS_MAX: usize = 65_536;
 /// Most rows of a request: their response has some 10 MB.
 pub(super) const ROWS_MAX: usize = 100_000;
 
-/// Most values of a request, rows times the model's columns: they take 48 MB while it runs.
+/// Most values of a request, rows times the model's columns: numbers take 16 MB while it runs, and texts at least 48.
 const VALUES_MAX: usize = 2_000_000;
 
 /// Most names in a message.
@@ -41,9 +41,13 @@ impl Columns {
         self.types.len()
     }
 
+    pub(super) fn rows_max(&self) -> usize {
+        ROWS_MAX.min(VALUES_MAX / self.len())
+    }
+
     /// Checks that a request may have so many rows.
     pub(super) fn check_rows(&self, rows: usize) -> Result<(), TaskError> {
-        let max = ROWS_MAX.min(VALUES_MAX / self.len());
+        let max = self.rows_max();
         if rows <= max { Ok(()) } else { Err(TaskError::Sent(too_many_rows(max))) }
     }
 
@@ -65,7 +69,7 @@ impl Columns {
     }
 }
 
-pub(super) fn too_many_rows(max: usize) -> String {
+fn too_many_rows(max: usize) -> String {
     format!("the table has more than {max} rows: split it into several requests")
 }
 

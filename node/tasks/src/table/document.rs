@@ -3,12 +3,7 @@
 use lineside_disk::text::with_line_feeds;
 use lineside_wire::ImageFormat;
 
-use super::{
-    cell::{ColumnType, Row},
-    columns::Columns,
-    csv, json,
-    number::Decimal,
-};
+use super::{cell::ColumnType, columns::Columns, csv, json, number::Decimal, rows::Rows};
 use crate::{error::TaskError, parameters::decode_document};
 
 /// Reads a table with at least one row. `content_type` is in lower case, and may be empty.
@@ -20,7 +15,8 @@ pub(super) fn read(
     content_type: &str,
     columns: &Columns,
     decimal: Option<Decimal>,
-) -> Result<Vec<Row>, TaskError> {
+    threads: usize,
+) -> Result<Rows, TaskError> {
     if let Some(format) = foreign_format(bytes) {
         return Err(TaskError::Sent(format!("the model takes a table as CSV or JSON, but this is {format}")));
     }
@@ -33,8 +29,12 @@ pub(super) fn read(
         "text/csv" | "text/tab-separated-values" => false,
         media_type => media_type.ends_with("json") || text.trim_start().starts_with(['{', '[']),
     };
-    let rows = if is_json { json::read(&text, columns)? } else { csv::read(&text, columns, decimal)? };
-    if rows.is_empty() { Err(TaskError::Sent("the table has no rows of data".to_owned())) } else { Ok(rows) }
+    let rows = if is_json {
+        json::read(&text, columns, threads)?
+    } else {
+        csv::read(&text, columns, decimal, threads)?
+    };
+    if rows.len() == 0 { Err(TaskError::Sent("the table has no rows of data".to_owned())) } else { Ok(rows) }
 }
 
 /// What a file is that people send in place of CSV.
@@ -63,7 +63,9 @@ fn foreign_format(bytes: &[u8]) -> Option<&'static str> {
 pub fn rejection(bytes: &[u8]) -> Option<String> {
     use lineside_wire::Datatype::{Bytes, Fp32, Int64};
     let of = |datatypes: [_; 2]| datatypes.map(|datatype| ColumnType { datatype, is_nullable: true }).into();
-    drop(read(bytes, "", &Columns { types: of([Fp32, Int64]), names: None }, None));
+    drop(read(bytes, "", &Columns { types: of([Fp32, Int64]), names: None }, None, 1));
     let names = Some(vec!["a".to_owned(), "b".to_owned()]);
-    read(bytes, "", &Columns { types: of([Fp32, Bytes]), names }, None).err().map(|error| error.to_string())
+    read(bytes, "", &Columns { types: of([Fp32, Bytes]), names }, None, 1)
+        .err()
+        .map(|error| error.to_string())
 }

@@ -8,8 +8,9 @@ use lineside_wire::{Datatype, Tensor, TensorSpec, bytes_tensor};
 
 use super::{
     categories::Categories,
-    cell::{ColumnType, Position, Row, Value},
+    cell::{ColumnType, Position, Value},
     columns::{COLUMNS_MAX, Columns},
+    rows::{Chunk, Column, Row, Rows},
     settings::{Table, check_names},
 };
 use crate::ModelContext;
@@ -96,7 +97,7 @@ impl Inputs {
     }
 
     /// The unknown categories of a row, by the name of their column or its number from 1.
-    pub(super) fn unknown_categories(&self, row: &Row) -> BTreeMap<String, String> {
+    pub(super) fn unknown_categories(&self, row: Row<'_>) -> BTreeMap<String, String> {
         let names = self.columns.names.as_ref();
         let name =
             |column: usize| names.map_or_else(|| (column + 1).to_string(), |names| names[column].clone());
@@ -104,29 +105,40 @@ impl Inputs {
     }
 
     /// A row of ones, for the probe.
-    pub(super) fn sample_row(&self) -> Row {
-        let values = self.columns.types.iter().map(|column| match column.datatype {
-            Datatype::Bytes => Value::Text("1".to_owned()),
-            Datatype::Fp32 | Datatype::Fp64 => Value::Float(1.0),
-            _ => Value::Integer(1),
-        });
-        Row { position: Position::Row(1), values: values.collect() }
+    pub(super) fn sample_row(&self) -> Rows {
+        let mut rows = Rows::new(&self.columns, 1);
+        rows.begin_row(Position::Row(1));
+        for (at, column) in self.columns.types.iter().enumerate() {
+            let one = match column.datatype {
+                Datatype::Bytes => Value::Text("1".to_owned()),
+                Datatype::Fp32 | Datatype::Fp64 => Value::Float(1.0),
+                _ => Value::Integer(1),
+            };
+            rows.push(at, one);
+        }
+        rows
     }
 
-    pub(super) fn tensors(&self, rows: &[Row]) -> Result<Vec<Tensor>, RunError> {
+    pub(super) fn tensors(&self, rows: &Chunk<'_>) -> Result<Vec<Tensor>, RunError> {
         let tensor = |(spec, columns): &(TensorSpec, Range<usize>)| {
-            let mut bytes = Vec::new();
-            // The reader has checked that each value is in the range of its type.
-            for value in rows.iter().flat_map(|row| &row.values[columns.clone()]) {
-                match (value, spec.datatype) {
-                    (Value::Float(float), Datatype::Fp32) => bytes.extend((*float as f32).to_le_bytes()),
-                    (Value::Float(float), _) => bytes.extend(float.to_le_bytes()),
-                    (Value::Integer(integer), Datatype::Bool) => bytes.push(u8::from(*integer != 0)),
-                    (Value::Integer(integer), Datatype::Int32) => {
-                        bytes.extend((*integer as i32).to_le_bytes());
+            let columns = &rows.table.columns[columns.clone()];
+            let mut bytes =
+                Vec::with_capacity(rows.len() * columns.len() * spec.datatype.width().unwrap_or(0));
+            for row in rows.range.clone() {
+                // The reader has checked that each value is in the range of its type.
+                for column in columns {
+                    match (column, spec.datatype) {
+                        (Column::Floats(all), Datatype::Fp32) => {
+                            bytes.extend((all[row] as f32).to_le_bytes());
+                        }
+                        (Column::Floats(all), _) => bytes.extend(all[row].to_le_bytes()),
+                        (Column::Integers(all), Datatype::Bool) => bytes.push(u8::from(all[row] != 0)),
+                        (Column::Integers(all), Datatype::Int32) => {
+                            bytes.extend((all[row] as i32).to_le_bytes());
+                        }
+                        (Column::Integers(all), _) => bytes.extend(all[row].to_le_bytes()),
+                        (Column::Texts(all), _) => bytes.extend(bytes_tensor([all[row].as_bytes()])?),
                     }
-                    (Value::Integer(integer), _) => bytes.extend(integer.to_le_bytes()),
-                    (Value::Text(text), _) => bytes.extend(bytes_tensor([text.as_bytes()])?),
                 }
             }
             let dims = [rows.len() as u64, columns.len() as u64][..spec.shape.len()].to_vec();

@@ -40,7 +40,19 @@ impl<'a> Layout<'a> {
             Some((delimiter, rest)) => vec![Records::new(rest, 2, delimiter)],
             // Without a name to go by, "1,5" may as well be two columns.
             None if columns.len() == 1 && columns.names.is_none() => vec![Records::new(text, 1, b',')],
-            None => DELIMITERS.map(|delimiter| Records::new(text, 1, delimiter)).into(),
+            None => {
+                // Several columns need a delimiter that occurs. The comma is left for the message.
+                let may_fit = |delimiter: &u8| {
+                    columns.len() == 1
+                        || *delimiter == b','
+                        || memchr::memchr(*delimiter, text.as_bytes()).is_some()
+                };
+                DELIMITERS
+                    .into_iter()
+                    .filter(may_fit)
+                    .map(|delimiter| Records::new(text, 1, delimiter))
+                    .collect()
+            }
         };
         let mut closest = Miss { closeness: (0, 0), reason: "the table is empty".to_owned() };
         for records in candidates {

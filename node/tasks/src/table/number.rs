@@ -66,6 +66,30 @@ fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
+/// A number as programs write it, such as `-12.5` or `3,25`, which needs no copy to be read.
+#[derive(Debug)]
+pub(super) struct Plain {
+    /// If its separator is the decimal one.
+    pub(super) value: f64,
+    pub(super) separator: Option<Decimal>,
+    /// Whether that could also separate thousands.
+    pub(super) is_ambiguous: bool,
+}
+
+impl Plain {
+    #[inline]
+    pub(super) fn of(text: &str) -> Option<Self> {
+        let bytes = text.as_bytes();
+        let (value, separator_at) = lineside_json::number::short_decimal(bytes)?;
+        let Some(at) = separator_at else {
+            return Some(Self { value, separator: None, is_ambiguous: false });
+        };
+        let separator = Some(if bytes[at] == b'.' { Decimal::Point } else { Decimal::Comma });
+        let is_ambiguous = bytes.len() == at + 4 && (1.0..1000.0).contains(&value.abs());
+        Some(Self { value, separator, is_ambiguous })
+    }
+}
+
 /// What a text is as a number, while its decimal separator is unknown.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reading {
@@ -93,13 +117,17 @@ impl Reading {
     }
 }
 
-/// The decimal separators that unambiguous numbers were seen with.
+/// The separators that some numbers were seen with.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evidence([bool; 2]);
 
 impl Evidence {
     pub(super) fn add(&mut self, decimal: Decimal) {
         self.0[decimal as usize] = true;
+    }
+
+    pub(super) fn join(&mut self, other: Self) {
+        self.0 = [self.0[0] || other.0[0], self.0[1] || other.0[1]];
     }
 
     pub(super) fn has(self, decimal: Decimal) -> bool {
@@ -116,6 +144,30 @@ impl Evidence {
             (true, false) => Some(used),
             (false, true) => Some(used.other()),
             (false, false) => (file.has(used) && !file.has(used.other())).then_some(used),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4_000))]
+
+        #[test]
+        fn a_plain_number_is_read_as_any_other(text in "[-+]?[019]{0,5}[.,]?[019]{0,4}([.,e ]?[019]{0,16})?") {
+            let Some(Plain { value, separator, is_ambiguous }) = Plain::of(&text) else { return Ok(()) };
+            let normal = separator.unwrap_or(Decimal::Point).normalize(&text).unwrap();
+            prop_assert_eq!(normal.parse::<f64>().unwrap().to_bits(), value.to_bits());
+            let expected = match separator {
+                None => Reading::Neutral(normal),
+                Some(used) if is_ambiguous => Reading::Ambiguous(used),
+                Some(used) => Reading::Only(used, normal),
+            };
+            prop_assert_eq!(Reading::of(&text), expected);
         }
     }
 }

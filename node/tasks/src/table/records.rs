@@ -4,7 +4,7 @@ use std::io::Read as _;
 
 use csv::{ReaderBuilder, StringRecord, Terminator};
 
-use super::columns::COLUMNS_MAX;
+use super::{columns::COLUMNS_MAX, rows};
 use crate::error::TaskError;
 
 /// Longest record: the reader takes eight bytes for each cell before the cells can be counted.
@@ -37,11 +37,13 @@ pub(super) struct Records<'a> {
     empty_row_cells: usize,
     /// Bytes after the last cell that is not empty.
     trailing_bytes: usize,
+    /// Bytes of the table after this piece of it.
+    following_bytes: usize,
 }
 
 impl<'a> Records<'a> {
     pub(super) fn new(text: &'a str, line: usize, delimiter: u8) -> Self {
-        Self { text, line, delimiter, empty_row_cells: usize::MAX, trailing_bytes: 0 }
+        Self { text, line, delimiter, empty_row_cells: usize::MAX, trailing_bytes: 0, following_bytes: 0 }
     }
 
     /// From here on, `width` empty cells are a row of missing values: dropping it would shift all later results. Empty
@@ -50,6 +52,28 @@ impl<'a> Records<'a> {
         let is_filler = |c: char| c.is_whitespace() || c == char::from(self.delimiter) || c == '"';
         let trailing_bytes = self.text.len() - self.text.trim_end_matches(is_filler).len();
         Self { empty_row_cells: width, trailing_bytes, ..self }
+    }
+
+    /// There are no more records than this.
+    pub(super) fn count_max(self) -> usize {
+        lines(self.text) + 1
+    }
+
+    /// Splits the text at line ends, for so many threads. A piece that ends within a quoted cell fails to be read.
+    pub(super) fn split(mut self, threads: usize) -> Vec<Self> {
+        let mut pieces = Vec::new();
+        for left in (2..=rows::pieces(self.text, threads)).rev() {
+            let from = self.text.len() / left;
+            let Some(end) = memchr::memchr(b'\n', &self.text.as_bytes()[from..]) else { break };
+            let (text, rest) = self.text.split_at(from + end + 1);
+            // At the start of a piece it would be dropped.
+            if !rest.starts_with('\u{feff}') {
+                pieces.push(Self { text, following_bytes: rest.len(), ..self });
+                (self.text, self.line) = (rest, self.line + lines(text));
+            }
+        }
+        pieces.push(self);
+        pieces
     }
 
     /// Reads the records. Those after an error mean nothing.
@@ -63,9 +87,12 @@ impl<'a> Records<'a> {
             .delimiter(self.delimiter)
             .terminator(Terminator::Any(b'\n'))
             .from_reader(whole.as_bytes().take(0));
+        // Most records are like the one before them.
+        let (mut last_bytes, mut last_cells) = (0, 0);
         let mut next = move || {
             while !self.text.is_empty() {
-                let (line, mut cells) = (self.line, StringRecord::new());
+                let (line, mut cells) =
+                    (self.line, StringRecord::with_capacity(2 * last_bytes, last_cells + 1));
                 // The reader skips a blank line, which is a cell in a table of one column.
                 let length = if self.text.starts_with('\n') {
                     cells.push_field("");
@@ -81,10 +108,18 @@ impl<'a> Records<'a> {
                     reader.position().byte() as usize - (whole.len() - self.text.len())
                 };
                 let (source, rest) = self.text.split_at(length);
-                check_quotes(source, &cells).map_err(|reason| format!("line {line}, {reason}"))?;
-                (self.text, self.line) = (rest, line + source.matches('\n').count());
+                // Only a quoted cell can hold a line break.
+                let breaks = if memchr::memchr(b'"', source.as_bytes()).is_some() {
+                    check_quotes(source, &cells).map_err(|reason| format!("line {line}, {reason}"))?;
+                    lines(source)
+                } else {
+                    1
+                };
+                (self.text, self.line) = (rest, line + breaks);
+                (last_bytes, last_cells) = (length, cells.len());
                 let record = Record { line, cells, below: self };
-                let is_row = self.empty_row_cells <= record.cells.len() && self.trailing_bytes < rest.len();
+                let is_row = self.empty_row_cells <= record.cells.len()
+                    && self.trailing_bytes < rest.len() + self.following_bytes;
                 if is_row || record.width() > 0 {
                     return Ok(Some(record));
                 }
@@ -93,6 +128,10 @@ impl<'a> Records<'a> {
         };
         std::iter::from_fn(move || next().map_err(TaskError::Sent).transpose())
     }
+}
+
+fn lines(text: &str) -> usize {
+    memchr::memchr_iter(b'\n', text.as_bytes()).count()
 }
 
 /// Checks that each quoted cell ends with its quote. Otherwise it has swallowed the rows up to the next one.

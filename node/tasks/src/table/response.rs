@@ -7,9 +7,10 @@ use lineside_wire::{Datatype, Tensor, bytes_elements};
 use serde::{Serialize, Serializer};
 
 use super::{
-    cell::{Row, quoted},
+    cell::quoted,
     inputs::Inputs,
     outputs::{MIN_SCORE, NO_PROBABILITIES, Outputs},
+    rows::Chunk,
 };
 use crate::{
     error::TaskError,
@@ -67,19 +68,19 @@ enum Regressed<'a, T> {
     Values(&'a [T]),
 }
 
-/// A response that is being written.
+/// The response for some consecutive rows.
 pub(super) struct Response<'a> {
     inputs: &'a Inputs,
     outputs: &'a Outputs,
     filter: ScoreFilter,
+    /// The rows, each after a comma.
     json: Vec<u8>,
-    rows: usize,
     all_pass: bool,
 }
 
 impl<'a> Response<'a> {
     pub(super) fn new(inputs: &'a Inputs, outputs: &'a Outputs, filter: ScoreFilter) -> Self {
-        Self { inputs, outputs, filter, json: br#"{"rows":["#.to_vec(), rows: 0, all_pass: true }
+        Self { inputs, outputs, filter, json: Vec::new(), all_pass: true }
     }
 
     /// Checks the settings against the outputs for one made-up row.
@@ -104,7 +105,7 @@ impl<'a> Response<'a> {
     }
 
     /// Adds the results of a chunk. `tensors` are those of [`Outputs::wanted`].
-    pub(super) fn append(&mut self, rows: &[Row], tensors: &[Tensor]) -> Result<(), TaskError> {
+    pub(super) fn append(&mut self, rows: &Chunk<'_>, tensors: &[Tensor]) -> Result<(), TaskError> {
         let numbers = self.outputs.numbers.and(tensors.last());
         if let Some(doubles) =
             numbers.filter(|it| it.datatype == Datatype::Fp64 && !self.outputs.is_classifier())
@@ -121,16 +122,24 @@ impl<'a> Response<'a> {
             Some(_) => split(rows, &numbers)?,
             None => vec![&[][..]; rows.len()],
         };
-        for (at, scores) in scores.into_iter().enumerate() {
+        for (at, (scores, row)) in scores.into_iter().zip(rows.rows()).enumerate() {
             let class = classes.as_ref().map(|classes| classes[at].as_str());
-            let unknown_categories = self.inputs.unknown_categories(&rows[at]);
+            let unknown_categories = self.inputs.unknown_categories(row);
             let result = self.classify(class, scores, unknown_categories.is_empty())?;
             self.write(&ResponseRow { result, unknown_categories })?;
         }
         Ok(())
     }
 
+    /// Adds the response for the rows that follow.
+    pub(super) fn extend(&mut self, next: &Self) -> Result<(), TaskError> {
+        self.json.extend_from_slice(&next.json);
+        self.all_pass &= next.all_pass;
+        self.check_size()
+    }
+
     pub(super) fn finish(mut self) -> Vec<u8> {
+        self.json.splice(..self.json.len().min(1), *br#"{"rows":["#);
         self.json.push(b']');
         if let Some(verdict) = &self.outputs.verdict {
             self.json.extend(br#","verdict":"#);
@@ -141,11 +150,11 @@ impl<'a> Response<'a> {
         self.json
     }
 
-    fn append_values<T>(&mut self, rows: &[Row], values: &[T]) -> Result<(), TaskError>
+    fn append_values<T>(&mut self, rows: &Chunk<'_>, values: &[T]) -> Result<(), TaskError>
     where
         T: Copy + Into<f64> + Serialize,
     {
-        split(rows, values)?.into_iter().zip(rows).try_for_each(|(values, row)| {
+        split(rows, values)?.into_iter().zip(rows.rows()).try_for_each(|(values, row)| {
             let result =
                 if let [value] = values { Regressed::Value(*value) } else { Regressed::Values(values) };
             self.write(&ResponseRow { result, unknown_categories: self.inputs.unknown_categories(row) })
@@ -210,31 +219,32 @@ impl<'a> Response<'a> {
     }
 
     fn write(&mut self, row: &impl Serialize) -> Result<(), TaskError> {
-        if self.rows > 0 {
-            self.json.push(b',');
-        }
+        self.json.push(b',');
         serde_json::to_writer(&mut self.json, row).expect("plain values are JSON");
+        self.check_size()
+    }
+
+    fn check_size(&self) -> Result<(), TaskError> {
         if self.json.len() > RESPONSE_BYTES_MAX {
             return Err(TaskError::Sent(format!(
-                "the response would exceed {RESPONSE_BYTES_MAX} bytes after {} rows: send fewer, or set top_k",
-                self.rows
+                "the response would exceed {RESPONSE_BYTES_MAX} bytes: send fewer rows, or set top_k"
             )));
         }
-        self.rows += 1;
         Ok(())
     }
 }
 
 /// The numbers of each row, all finite. Declared shapes do not tell: a forest with two targets declares one.
-fn split<'n, T: Copy + Into<f64>>(rows: &[Row], numbers: &'n [T]) -> Result<Vec<&'n [T]>, TaskError> {
+fn split<'n, T: Copy + Into<f64>>(rows: &Chunk<'_>, numbers: &'n [T]) -> Result<Vec<&'n [T]>, TaskError> {
     if numbers.is_empty() || !numbers.len().is_multiple_of(rows.len()) {
         return Err(TaskError::Outputs(format!("it gave {} numbers for {} rows", numbers.len(), rows.len())));
     }
     let each: Vec<_> = numbers.chunks(numbers.len() / rows.len()).collect();
-    match each.iter().position(|numbers| numbers.iter().any(|number| !(*number).into().is_finite())) {
-        Some(at) => Err(TaskError::Sent(format!(
+    let is_finite = |numbers: &[T]| numbers.iter().all(|number| (*number).into().is_finite());
+    match each.iter().zip(rows.rows()).find(|(numbers, _)| !is_finite(numbers)) {
+        Some((_, row)) => Err(TaskError::Sent(format!(
             "{}: the model's result is not a finite number: check the row for missing or extreme values",
-            rows[at].position
+            row.position()
         ))),
         None => Ok(each),
     }

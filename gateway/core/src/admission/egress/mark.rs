@@ -3,9 +3,9 @@
 //! If the field is present, only an explicit false lets the request leave. The body is not parsed, so a large one costs
 //! little, and no protocol's decoder can miss an occurrence.
 
-use memchr::{memchr_iter, memchr3, memrchr};
+use memchr::{memchr3_iter, memrchr};
 
-use crate::transport::query::query_pairs;
+use crate::{json::bounded::Text, transport::query::query_pairs};
 
 /// Longest spelling of the name in JSON: ten characters, each as an escape.
 const NAME_BYTES_MAX: usize = 60;
@@ -44,26 +44,28 @@ pub fn in_body(body: &[u8]) -> bool {
 }
 
 fn in_json(json: &[u8]) -> bool {
-    // Most requests for tensors end here: they have no letter c, and no escape that could be one.
-    if !matches!(json.trim_ascii_start().first(), Some(b'{' | b'['))
-        || memchr3(b'c', b'C', b'\\', json).is_none()
-    {
-        return false;
-    }
-    memchr_iter(b':', json).any(|colon| {
-        let value = json[colon + 1..].trim_ascii_start();
-        ends_with_name(json[..colon].trim_ascii_end()) && !allows(value)
-    })
+    // The name's last letter is rare, while a table has a colon for each cell.
+    let is_mark = |last_letter: usize| {
+        let ([b'y' | b'Y', b'"', after @ ..]
+        | [b'\\', b'u', b'0', b'0', b'5' | b'7', b'9', b'"', after @ ..]) = &json[last_letter..]
+        else {
+            return false;
+        };
+        after.trim_ascii_start().strip_prefix(b":").is_some_and(|value| {
+            ends_with_name(&json[..json.len() - after.len()]) && !allows(value.trim_ascii_start())
+        })
+    };
+    matches!(json.trim_ascii_start().first(), Some(b'{' | b'['))
+        && memchr3_iter(b'y', b'Y', b'\\', json).any(is_mark)
 }
 
-/// Whether `json` ends with the field's name. Quotes within a string are escaped, so text that only mentions the field
-/// does not match.
+/// Whether `json`, which ends with a quote, ends with the field's name. Quotes within a string are escaped, so text that
+/// only mentions the field does not match.
 fn ends_with_name(json: &[u8]) -> bool {
-    // The last letter, or the last digit of its escape.
-    let [before @ .., b'y' | b'Y' | b'9', b'"'] = json else { return false };
-    let from = before.len().saturating_sub(NAME_BYTES_MAX);
+    let before = &json[..json.len() - 1];
+    let from = before.len().saturating_sub(NAME_BYTES_MAX + 1);
     let Some(quote) = memrchr(b'"', &before[from..]) else { return false };
-    serde_json::from_slice::<String>(&json[from + quote..]).is_ok_and(|name| is_name(name.as_bytes()))
+    serde_json::from_slice::<Text<'_>>(&json[from + quote..]).is_ok_and(|name| is_name(name.0.as_bytes()))
 }
 
 fn allows(value: &[u8]) -> bool {

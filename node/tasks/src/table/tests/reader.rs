@@ -2,7 +2,7 @@ use lineside_wire::Datatype::{self, Bool, Bytes, Fp32, Fp64, Int64};
 use proptest::prelude::*;
 
 use crate::table::{
-    cell::{ColumnType, Value},
+    cell::ColumnType,
     columns::{Columns, ROWS_MAX},
     document::{read, rejection},
     number::Decimal,
@@ -22,9 +22,19 @@ fn press() -> Columns {
 
 /// The rows as `1.5 2 | 3 4`, or the error.
 fn shown(bytes: &[u8], content_type: &str, columns: &Columns, decimal: Option<Decimal>) -> String {
-    let rows = read(bytes, content_type, columns, decimal).map(|rows| {
+    shown_by(1, bytes, content_type, columns, decimal)
+}
+
+fn shown_by(
+    threads: usize,
+    bytes: &[u8],
+    content_type: &str,
+    columns: &Columns,
+    decimal: Option<Decimal>,
+) -> String {
+    let rows = read(bytes, content_type, columns, decimal, threads).map(|rows| {
         let rows =
-            rows.iter().map(|row| row.values.iter().map(Value::to_string).collect::<Vec<_>>().join(" "));
+            rows.all().rows().map(|row| Vec::from_iter((0..columns.len()).map(|at| row.text(at))).join(" "));
         rows.collect::<Vec<_>>().join(" | ")
     });
     rows.unwrap_or_else(|error| format!("error: {error}"))
@@ -216,6 +226,12 @@ fn json_is_read_in_each_of_its_forms() {
             (r#"[["1,234", 1, "x", 1]]"#, "error: row 1, column \"Temp___C_\": \"1,234\" is not a number"),
             (r#"[[[1], 1, "x", 1]]"#, "error: row 1, column \"Temp___C_\": an array"),
             (r#"{"columns":[],"rows":[]}"#, "error: the key \"columns\" beside"),
+            (r#"{"rows":[[1,1,"x",1]],"columns":[]}"#, "error: the key \"columns\" beside"),
+            (r#"{"rows":[1,1,"x",1]}"#, "1 1 x 1"),
+            (r#"{"rows":[]}"#, "error: the table has no rows"),
+            (r#"[[1,1,"x",1],7]"#, "error: row 2 is \"7\": send an object"),
+            (r#"[[1,1,"x",1]]]"#, "error: the table is not valid JSON"),
+            (r#"{"rows":[[1,1,"x",1]]"#, "error: the table is not valid JSON"),
             ("[[NaN]]", "error: the table is not valid JSON"),
             ("[]", "error: the table has no rows"),
         ],
@@ -233,10 +249,10 @@ fn other_files_are_named() {
 #[test]
 fn rows_are_limited() {
     let columns = model(&[], &[Fp32]);
-    assert_eq!(read("1\n".repeat(ROWS_MAX).as_bytes(), "", &columns, None).unwrap().len(), ROWS_MAX);
+    assert_eq!(read("1\n".repeat(ROWS_MAX).as_bytes(), "", &columns, None, 3).unwrap().len(), ROWS_MAX);
     assert!(rejection(",".repeat(5 << 20).as_bytes()).unwrap().contains("more than 65536 columns"));
     for text in ["1\n".repeat(ROWS_MAX + 1), format!("[{}[1]]", "[1],".repeat(ROWS_MAX))] {
-        assert!(shown(text.as_bytes(), "", &columns, None).contains("more than 100000 rows"));
+        assert!(shown_by(3, text.as_bytes(), "", &columns, None).contains("more than 100000 rows"));
     }
 }
 
@@ -295,16 +311,36 @@ proptest! {
         let cells = |pair: &[i64]| pair.iter().map(|it| formatted(*it, decimal, group, keeps_zeros)).collect();
         let rows: Vec<Vec<String>> = numbers.chunks(2).map(cells).collect();
         let file = written(&rows, delimiter, csv::QuoteStyle::Necessary);
-        let expected: Vec<_> = numbers.iter().map(|it| Value::Float(*it as f64 / 1000.0)).collect();
+        let expected: Vec<_> = numbers.iter().map(|it| (*it as f64 / 1000.0).to_string()).collect();
         let values = |decimal| {
-            let rows = read(&file, "", &model(&[], &[Fp64; 2]), decimal).map_err(|error| error.to_string())?;
-            Ok::<Vec<_>, String>(rows.into_iter().flat_map(|row| row.values).collect())
+            let rows = read(&file, "", &model(&[], &[Fp64; 2]), decimal, 1).map_err(|error| error.to_string())?;
+            Ok::<Vec<_>, String>(rows.all().rows().flat_map(|row| [0, 1].map(|at| row.text(at).into_owned())).collect())
         };
         match values(None) {
             Ok(values) => prop_assert_eq!(&values, &expected),
             Err(error) => prop_assert!(error.contains("is ambiguous"), "{error}"),
         }
         prop_assert_eq!(values(Some(if decimal == '.' { Decimal::Point } else { Decimal::Comma })), Ok(expected));
+    }
+
+    /// A piece has 64 bytes in tests.
+    #[test]
+    fn threads_change_neither_rows_nor_errors(
+        rows in prop::collection::vec(prop_oneof![
+            60 => "[1-9],5;[a-z]{1,9}",
+            8 => "[1-9][.,][0-9]{3};\"[a-z\n;]{0,20}x\"",
+            8 => "|;|\u{feff}1;x|1;a\"b",
+            1 => "x;y|1|1;2;3|1;\"a|1\\.5;x",
+        ], 0..60),
+        records in prop::collection::vec(prop_oneof![40 => r#"\{"a":[1-9],"b":"x"\}|\[2,"y"\]"#, 8 => r#"\{"b":"\},\[1,2\],","c":\[\[1\],\[1,2\],\[3,4\]\],"a":2\}"#, 1 => r#"\{"b":1\}|\["x",1\]|\[1,2"#], 0..40),
+        threads in 2_usize..9,
+    ) {
+        let types = [Fp32, Bytes].map(|datatype| ColumnType { datatype, is_nullable: true }).into();
+        let columns = Columns { types, names: Some(vec!["a".to_owned(), "b".to_owned()]) };
+        for text in [format!("a;b\n{}", rows.join("\n")), format!(r#"{{"rows":[{}]}}"#, records.join(","))] {
+            let by = |threads| shown_by(threads, text.as_bytes(), "", &columns, None);
+            prop_assert_eq!(by(threads), by(1));
+        }
     }
 
     #[test]

@@ -28,17 +28,18 @@ struct Decimal {
     digits: u64,
     count: usize,
     exponent: i64,
+    /// The position of the decimal separator.
+    point: Option<usize>,
     length: NonZeroUsize,
 }
 
 /// Parses the number at the start of `text` as an FP32, and returns it with its length in bytes. Returns `None` if it
 /// is not a JSON number, or is out of range.
 #[inline(always)]
-pub(super) fn fp32(text: &[u8]) -> Option<(f32, NonZeroUsize)> {
-    let decimal = parse_decimal(text)?;
+pub fn fp32(text: &[u8]) -> Option<(f32, NonZeroUsize)> {
+    let decimal = parse_decimal(text, |byte| byte == b'.')?;
     let value = match decimal.nearest_fp32() {
-        Some(value) if decimal.negative => -value,
-        Some(value) => value,
+        Some(value) => f32::from_bits(value.to_bits() | u32::from(decimal.negative) << 31),
         None => token(text, decimal.length)?.parse().ok()?,
     };
     value.is_finite().then_some((value, decimal.length))
@@ -46,25 +47,25 @@ pub(super) fn fp32(text: &[u8]) -> Option<(f32, NonZeroUsize)> {
 
 /// Like [`fp32`], for an FP64.
 #[inline(always)]
-pub(super) fn fp64(text: &[u8]) -> Option<(f64, NonZeroUsize)> {
-    let decimal = parse_decimal(text)?;
-    let value: f64 = match decimal.approximate() {
-        Some(value) if decimal.digits <= EXACT_MAX => {
-            if decimal.negative {
-                -value
-            } else {
-                value
-            }
-        }
-        _ => token(text, decimal.length)?.parse().ok()?,
-    };
+pub fn fp64(text: &[u8]) -> Option<(f64, NonZeroUsize)> {
+    let decimal = parse_decimal(text, |byte| byte == b'.')?;
+    let value = decimal.exact().or_else(|| token(text, decimal.length)?.parse().ok())?;
     value.is_finite().then_some((value, decimal.length))
+}
+
+/// Parses a cell of CSV that is one number without an exponent, and with a point or a comma as its decimal separator.
+/// Also returns the position of that. Returns `None` for any other text, and for some with more than 15 digits.
+#[inline(always)]
+pub fn short_decimal(text: &[u8]) -> Option<(f64, Option<usize>)> {
+    let decimal = parse_decimal(text, |byte| matches!(byte, b'.' | b','))?;
+    let characters = usize::from(decimal.negative) + decimal.count + usize::from(decimal.point.is_some());
+    decimal.exact().filter(|_| characters == text.len()).map(|value| (value, decimal.point))
 }
 
 /// Parses the integer at the start of `text`. Returns `None` if it is not a valid `T`, or has a fraction or an
 /// exponent.
 #[inline]
-pub(super) fn integer<T: TryFrom<i64> + TryFrom<u64>>(text: &[u8]) -> Option<(T, NonZeroUsize)> {
+pub fn integer<T: TryFrom<i64> + TryFrom<u64>>(text: &[u8]) -> Option<(T, NonZeroUsize)> {
     let negative = text.first() == Some(&b'-');
     let start = usize::from(negative);
     let (digits, end) = digits(text, start, 0);
@@ -83,6 +84,12 @@ pub(super) fn integer<T: TryFrom<i64> + TryFrom<u64>>(text: &[u8]) -> Option<(T,
     Some((value, NonZeroUsize::new(end)?))
 }
 
+/// Returns the length of the number at the start of `text`, if there is one.
+#[inline(always)]
+pub(crate) fn length(text: &[u8]) -> Option<usize> {
+    parse_decimal(text, |byte| byte == b'.').map(|decimal| decimal.length.get())
+}
+
 /// Returns whether these digits are a JSON integer: not empty, and without a leading zero.
 #[inline]
 fn is_integer(text: &[u8], start: usize, end: usize) -> bool {
@@ -90,7 +97,7 @@ fn is_integer(text: &[u8], start: usize, end: usize) -> bool {
 }
 
 #[inline(always)]
-fn parse_decimal(text: &[u8]) -> Option<Decimal> {
+fn parse_decimal(text: &[u8], is_point: impl Fn(u8) -> bool) -> Option<Decimal> {
     let negative = text.first() == Some(&b'-');
     let start = usize::from(negative);
     let (mut value, mut at) = digits(text, start, 0);
@@ -99,9 +106,10 @@ fn parse_decimal(text: &[u8]) -> Option<Decimal> {
     }
     let mut count = at - start;
     let mut exponent = 0_i64;
-    if text.get(at) == Some(&b'.') {
+    let point = text.get(at).is_some_and(|byte| is_point(*byte)).then_some(at);
+    if point.is_some() {
         let from = at + 1;
-        (value, at) = digits(text, from, value);
+        (value, at) = fraction_digits(text, from, value);
         let fraction = at - from;
         if fraction == 0 {
             return None;
@@ -120,7 +128,7 @@ fn parse_decimal(text: &[u8]) -> Option<Decimal> {
         exponent = exponent.saturating_add(if is_negative { -power } else { power });
         at = end;
     }
-    Some(Decimal { negative, digits: value, count, exponent, length: NonZeroUsize::new(at)? })
+    Some(Decimal { negative, digits: value, count, exponent, point, length: NonZeroUsize::new(at)? })
 }
 
 impl Decimal {
@@ -135,6 +143,13 @@ impl Decimal {
         let power = *POWERS.get(usize::try_from(self.exponent.unsigned_abs()).ok()?)?;
         let digits = self.digits as f64;
         Some(if self.exponent < 0 { digits / power } else { digits * power })
+    }
+
+    /// Returns the correctly rounded value, if one operation gives it. Signs are random, so they take no branch.
+    #[inline]
+    fn exact(&self) -> Option<f64> {
+        let value = self.approximate().filter(|_| self.digits <= EXACT_MAX)?;
+        Some(f64::from_bits(value.to_bits() | u64::from(self.negative) << 63))
     }
 
     /// Returns the FP32 nearest to the absolute value, or `None` if correct rounding is not guaranteed.
@@ -158,10 +173,6 @@ impl Decimal {
 /// Appends the digits starting at `at` to `value`. Returns the new value and the position after the digits.
 #[inline(always)]
 fn digits(text: &[u8], mut at: usize, mut value: u64) -> (u64, usize) {
-    while let Some(eight) = text.get(at..).and_then(parse_eight_digits) {
-        value = value.wrapping_mul(100_000_000).wrapping_add(eight);
-        at += 8;
-    }
     while let Some(digit) = text.get(at).map(|byte| byte.wrapping_sub(b'0')).filter(|digit| *digit < 10) {
         value = value.wrapping_mul(10).wrapping_add(u64::from(digit));
         at += 1;
@@ -169,19 +180,32 @@ fn digits(text: &[u8], mut at: usize, mut value: u64) -> (u64, usize) {
     (value, at)
 }
 
-/// Parses eight digits at once (SWAR), by combining them into pairs, then fours, then eight.
+/// Like [`digits`], eight at a time (SWAR). A fraction's length varies, and a loop's end would be mispredicted.
 #[inline(always)]
-fn parse_eight_digits(text: &[u8]) -> Option<u64> {
-    let bytes = u64::from_le_bytes(*text.first_chunk()?);
-    let values = bytes.wrapping_sub(0x3030_3030_3030_3030);
-    // A byte above '9' sets its high bit in the sum, one below '0' in the difference.
-    if (bytes.wrapping_add(0x4646_4646_4646_4646) | values) & 0x8080_8080_8080_8080 != 0 {
-        return None;
+fn fraction_digits(text: &[u8], mut at: usize, mut value: u64) -> (u64, usize) {
+    const TENS: [u64; 8] = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000];
+    while let Some(word) = text.get(at..).and_then(<[u8]>::first_chunk) {
+        let bytes = u64::from_le_bytes(*word);
+        let values = bytes.wrapping_sub(0x3030_3030_3030_3030);
+        // A byte above '9' sets its high bit in the sum, one below '0' in the difference.
+        let others = (bytes.wrapping_add(0x4646_4646_4646_4646) | values) & 0x8080_8080_8080_8080;
+        if others != 0 {
+            let count = others.trailing_zeros() / 8;
+            let last = eight_digits(values.unbounded_shl(64 - 8 * count));
+            return (value.wrapping_mul(TENS[count as usize]).wrapping_add(last), at + count as usize);
+        }
+        (value, at) = (value.wrapping_mul(100_000_000).wrapping_add(eight_digits(values)), at + 8);
     }
+    digits(text, at, value)
+}
+
+/// Combines eight digits, one in each byte and the first in the lowest, into pairs, then fours, then one number.
+#[inline(always)]
+fn eight_digits(values: u64) -> u64 {
     let pairs = values.wrapping_mul(10).wrapping_add(values >> 8);
     let even = (pairs & 0x0000_00ff_0000_00ff).wrapping_mul(100 + (1_000_000 << 32));
     let odd = ((pairs >> 16) & 0x0000_00ff_0000_00ff).wrapping_mul(1 + (10_000 << 32));
-    Some(even.wrapping_add(odd) >> 32)
+    even.wrapping_add(odd) >> 32
 }
 
 fn token(text: &[u8], length: NonZeroUsize) -> Option<&str> {

@@ -3,28 +3,27 @@
 //! Plain strings and shapes, which every request has, are parsed here, because setting up `serde_json` costs more than
 //! parsing them. `serde_json` parses the other small values, and produces the error message for an invalid one.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::Range};
 
-use lineside_gateway_core::json::bounded::Text;
-use lineside_wire::{Fault, RANK_MAX};
-use serde::Deserialize;
+use lineside_wire::{Fault, FaultCode, RANK_MAX};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::de::SliceRead;
 
-use super::{excerpt, invalid, number};
+use crate::number;
 
-/// Whether a byte is an ASCII character that needs no escape in a string.
-const IS_PLAIN: [bool; 256] = {
-    let mut table = [false; 256];
-    let mut byte = b' ';
-    while byte.is_ascii() {
-        table[byte as usize] = byte != b'"' && byte != b'\\';
-        byte += 1;
-    }
-    table
-};
+/// The depth from which `serde_json` skips a value, which takes no stack. A tensor in a batch of calls is within it.
+const SKIP_DEPTH_MAX: usize = 2 * RANK_MAX;
+
+/// Longest message of `serde_json` that is passed on, in bytes. It quotes a string of the wrong type in full.
+const MESSAGE_BYTES_MAX: usize = 80;
+
+/// A string that borrows from the JSON unless it contains escapes.
+#[derive(Debug, Deserialize)]
+pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 
 /// A position in a JSON text that has not been validated.
-pub(super) struct Cursor<'a> {
+#[derive(Clone, Debug)]
+pub struct Cursor<'a> {
     text: &'a [u8],
     at: usize,
     /// The prefix of error messages.
@@ -32,13 +31,14 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    pub(super) const fn new(text: &'a [u8], error_prefix: &'static str) -> Self {
+    /// Starts at the beginning of `text`.
+    pub const fn new(text: &'a [u8], error_prefix: &'static str) -> Self {
         Self { text, at: 0, error_prefix }
     }
 
     /// Skips whitespace, and returns the next byte without consuming it.
     #[inline]
-    pub(super) fn peek(&mut self) -> Option<u8> {
+    pub fn peek(&mut self) -> Option<u8> {
         loop {
             match *self.text.get(self.at)? {
                 b' ' | b'\t' | b'\n' | b'\r' => self.at += 1,
@@ -47,13 +47,21 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Returns the number of bytes that have been read.
+    #[inline]
+    pub const fn position(&self) -> usize {
+        self.at
+    }
+
     /// Returns the unread input.
-    pub(super) fn rest(&self) -> &'a [u8] {
+    #[inline]
+    pub fn rest(&self) -> &'a [u8] {
         &self.text[self.at..]
     }
 
     /// Advances past bytes that the caller has parsed itself.
-    pub(super) fn skip(&mut self, bytes: usize) {
+    #[inline]
+    pub fn skip(&mut self, bytes: usize) {
         self.at += bytes;
     }
 
@@ -61,7 +69,7 @@ impl<'a> Cursor<'a> {
     ///
     /// # Errors
     /// The value is not valid JSON, or not a `T`.
-    pub(super) fn value<T: Deserialize<'a>>(&mut self) -> Result<T, Fault> {
+    pub fn value<T: Deserialize<'a>>(&mut self) -> Result<T, Fault> {
         self.peek();
         let text = self.rest();
         let mut values = serde_json::StreamDeserializer::<SliceRead<'a>, T>::new(SliceRead::new(text));
@@ -75,12 +83,64 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Validates the next value, and returns its text. For a tensor, that is several times as fast as `serde_json`.
+    ///
+    /// # Errors
+    /// The value is not valid JSON.
+    pub fn raw(&mut self) -> Result<&'a str, Fault> {
+        let span = self.span()?;
+        std::str::from_utf8(&self.text[span]).map_err(|_| self.fault("the text is not UTF-8"))
+    }
+
+    /// Like [`Self::raw`], for a text that is known to be UTF-8. Returns where the value is.
+    ///
+    /// # Errors
+    /// The value is not valid JSON.
+    #[inline(always)]
+    pub fn span(&mut self) -> Result<Range<usize>, Fault> {
+        self.peek();
+        let start = self.at;
+        self.skip_value(SKIP_DEPTH_MAX).map(|()| start..self.at)
+    }
+
+    #[inline(always)]
+    fn skip_value(&mut self, depth: usize) -> Result<(), Fault> {
+        self.peek();
+        match number::length(self.rest()) {
+            Some(length) => self.at += length,
+            None => self.skip_other(depth)?,
+        }
+        Ok(())
+    }
+
+    /// Skips numbers that a comma follows. Its position stays in a register, which halves the time for a tensor.
+    fn skip_numbers(&mut self) {
+        let mut rest = self.rest();
+        while let Some(length) = number::length(rest) {
+            let ([b',', b' ', next @ ..] | [b',', next @ ..]) = &rest[length..] else { break };
+            rest = next;
+        }
+        self.at = self.text.len() - rest.len();
+    }
+
+    fn skip_other(&mut self, depth: usize) -> Result<(), Fault> {
+        match self.peek() {
+            Some(b'[') if depth > 0 => self.array(|cursor| {
+                cursor.skip_numbers();
+                cursor.skip_value(depth - 1)
+            }),
+            Some(b'{') if depth > 0 => self.object(|cursor, _| cursor.skip_value(depth - 1)),
+            _ if self.plain_string().is_some() => Ok(()),
+            _ => self.value::<IgnoredAny>().map(drop),
+        }
+    }
+
     /// Reads a string.
     ///
     /// # Errors
     /// The next value is not a valid string.
     #[inline]
-    pub(super) fn string(&mut self) -> Result<Cow<'a, str>, Fault> {
+    pub fn string(&mut self) -> Result<Cow<'a, str>, Fault> {
         match self.plain_string().map(std::str::from_utf8) {
             Some(Ok(text)) => Ok(Cow::Borrowed(text)),
             _ => self.value().map(|Text(text)| text),
@@ -92,8 +152,8 @@ impl<'a> Cursor<'a> {
     fn plain_string(&mut self) -> Option<&'a [u8]> {
         self.peek().filter(|byte| *byte == b'"')?;
         let rest = self.text.get(self.at + 1..)?;
-        let length = rest.iter().position(|byte| !IS_PLAIN[usize::from(*byte)])?;
-        (rest[length] == b'"').then(|| {
+        let length = plain_length(rest);
+        (rest.get(length) == Some(&b'"')).then(|| {
             self.at += length + 2;
             &rest[..length]
         })
@@ -101,7 +161,8 @@ impl<'a> Cursor<'a> {
 
     /// Reads an array of up to [`RANK_MAX`] integers from 0 to `i64::MAX`. For any other value, returns `None` without
     /// consuming it.
-    pub(super) fn dims(&mut self) -> Option<Vec<u64>> {
+    #[inline]
+    pub fn dims(&mut self) -> Option<Vec<u64>> {
         let mut ahead = Self { ..*self };
         ahead.eat(b'[').then_some(())?;
         let mut dims = Vec::with_capacity(RANK_MAX);
@@ -123,7 +184,7 @@ impl<'a> Cursor<'a> {
     ///
     /// # Errors
     /// The next value is not an object, or `field` fails.
-    pub(super) fn object(
+    pub fn object(
         &mut self,
         mut field: impl FnMut(&mut Self, &[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
@@ -154,10 +215,7 @@ impl<'a> Cursor<'a> {
     ///
     /// # Errors
     /// The next value is not an array, or `entry` fails.
-    pub(super) fn array(
-        &mut self,
-        mut entry: impl FnMut(&mut Self) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+    pub fn array(&mut self, mut entry: impl FnMut(&mut Self) -> Result<(), Fault>) -> Result<(), Fault> {
         self.require(b'[', "an array, [...]")?;
         if self.eat(b']') {
             return Ok(());
@@ -175,21 +233,26 @@ impl<'a> Cursor<'a> {
     ///
     /// # Errors
     /// Anything but whitespace follows.
-    pub(super) fn end(&mut self) -> Result<(), Fault> {
+    #[inline]
+    pub fn end(&mut self) -> Result<(), Fault> {
         match self.peek() {
             None => Ok(()),
             Some(_) => Err(self.fault(&format!("trailing characters after the JSON, at byte {}", self.at))),
         }
     }
 
+    /// Skips `byte`, which `what` names.
+    ///
+    /// # Errors
+    /// Something else comes next.
     #[inline]
-    fn require(&mut self, byte: u8, what: &str) -> Result<(), Fault> {
+    pub fn require(&mut self, byte: u8, what: &str) -> Result<(), Fault> {
         if self.eat(byte) { Ok(()) } else { Err(self.expected(what)) }
     }
 
     /// Skips `byte` if it comes next, and returns whether it did.
     #[inline]
-    fn eat(&mut self, byte: u8) -> bool {
+    pub fn eat(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         self.at += usize::from(is_next);
         is_next
@@ -212,27 +275,42 @@ impl<'a> Cursor<'a> {
     fn serde_error(&self, error: &serde_json::Error) -> Fault {
         let text = error.to_string();
         let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
-        // `serde_json` quotes a string of the wrong type in full, so truncate the message.
-        self.fault(&format!("{}, in the value at byte {}", excerpt(text), self.at))
+        let (text, cut) = text.split_at(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+        self.fault(&format!(
+            "{text}{}, in the value at byte {}",
+            if cut.is_empty() { "" } else { "…" },
+            self.at
+        ))
     }
 
     /// Returns a fault with this message, after the cursor's prefix.
     #[cold]
-    pub(super) fn fault(&self, problem: &str) -> Fault {
-        invalid(format!("{}: {problem}", self.error_prefix))
+    pub fn fault(&self, problem: &str) -> Fault {
+        Fault::new(FaultCode::InvalidParams, format!("{}: {problem}", self.error_prefix))
     }
 }
 
-/// Returns the message for a duplicate key.
-#[cold]
-pub(super) fn duplicate(field: &[u8]) -> String {
-    format!("duplicate field `{}`", field.escape_ascii())
+/// The number of ASCII characters at the start of `text` that need no escape in a string, eight at a time (SWAR).
+#[inline]
+fn plain_length(text: &[u8]) -> usize {
+    const ONES: u64 = 0x0101_0101_0101_0101;
+    let (words, rest) = text.as_chunks();
+    for (at, word) in words.iter().enumerate() {
+        let bytes = u64::from_le_bytes(*word);
+        // A byte's high bit is set where it is below the subtrahend. A borrow only affects the bytes after it.
+        let equal = |byte: u8| (bytes ^ (ONES * u64::from(byte))).wrapping_sub(ONES);
+        let others = (bytes | bytes.wrapping_sub(ONES * 0x20) | equal(b'"') | equal(b'\\')) & (ONES * 0x80);
+        if others != 0 {
+            return 8 * at + others.trailing_zeros() as usize / 8;
+        }
+    }
+    8 * words.len()
+        + rest.iter().take_while(|byte| matches!(byte, b' '..=0x7f) && !b"\"\\".contains(byte)).count()
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use serde::de::IgnoredAny;
     use serde_json::value::RawValue;
 
     use super::*;
@@ -288,7 +366,7 @@ mod tests {
     #[test]
     fn deep_nesting_does_not_overflow_the_stack() {
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
-        assert!(Cursor::new(deep.as_bytes(), "no JSON").value::<IgnoredAny>().is_ok());
+        assert!(Cursor::new(deep.as_bytes(), "no JSON").raw().is_ok());
     }
 
     /// Concatenates up to `count` of these pieces, in any order.
@@ -316,7 +394,7 @@ mod tests {
             b"\xc3",
             b"\xff",
         ];
-        let piece = prop_oneof![3 => joined(PIECES, 4), 1 => prop::collection::vec(any::<u8>(), 0..3)];
+        let piece = prop_oneof![3 => joined(PIECES, 4), 1 => joined(&[b"a", b"plain text", b"\\n", b"\x1f", b"\xc3\xbc"], 6), 1 => prop::collection::vec(any::<u8>(), 0..3)];
         (" ?\"|[ 1n\\[]?", piece, "\"?")
             .prop_map(|(before, text, after)| [before.as_bytes(), &text, after.as_bytes()].concat())
     }
@@ -329,6 +407,25 @@ mod tests {
         ];
         (prop_oneof![9 => " ?\\[ ?", 1 => ".?"], prop::collection::vec(dim, 0..11), "\\].?|\\]|.?")
             .prop_map(|(before, dims, after)| format!("{before}{}{after}", dims.join(",")))
+    }
+
+    /// JSON of any kind, valid or nearly so.
+    fn documents() -> impl Strategy<Value = Vec<u8>> {
+        let leaf = prop_oneof![
+            8 => " ?-?(0|[1-9][0-9]{0,20})(\\.[0-9]{1,20})?([eE][-+]?[0-9]{1,22})?\n?|true|null|\"a\"".prop_map(String::into_bytes),
+            1 => "[-+.01e ]{0,5}|tru|nulll".prop_map(String::into_bytes),
+            1 => strings(),
+        ];
+        leaf.prop_recursive(20, 24, 3, |inner| {
+            let forms =
+                ["[|,|]", "[|,|]", r#"{"a":|,"\u0062" :|}"#, r#"{"a":|,"b":|}"#, "[| |]", "[|,|,]", "[|,|}"];
+            (prop::sample::select(forms.to_vec()), prop::collection::vec(inner, 0..3)).prop_map(
+                |(form, values)| {
+                    let parts = Vec::from_iter(form.split('|').map(str::as_bytes));
+                    [parts[0], &values.join(parts[1]), parts[2]].concat()
+                },
+            )
+        })
     }
 
     proptest! {
@@ -357,9 +454,17 @@ mod tests {
         }
 
         #[test]
+        fn a_skipped_value_is_valid_exactly_if_serde_json_says_so(text in documents()) {
+            let mut cursor = Cursor::new(&text, "");
+            let ours = cursor.raw().ok().filter(|_| cursor.end().is_ok());
+            prop_assert_eq!(ours, serde_json::from_slice::<&RawValue>(&text).ok().map(RawValue::get));
+        }
+
+        #[test]
         fn dims_are_those_that_serde_json_gives(text in shapes()) {
             let (mut ours, mut reference) = (Cursor::new(text.as_bytes(), ""), Cursor::new(text.as_bytes(), ""));
-            let expected = reference.value::<Vec<i64>>().ok().and_then(|dims| crate::oip::dims_of(&dims).ok());
+            let expected = reference.value::<Vec<i64>>().ok().filter(|dims| dims.len() <= RANK_MAX);
+            let expected: Option<Vec<u64>> = expected.and_then(|dims| dims.into_iter().map(|dim| dim.try_into().ok()).collect());
             let end = if expected.is_some() { reference.at } else { 0 };
             prop_assert_eq!((ours.dims(), ours.at), (expected, end));
         }
