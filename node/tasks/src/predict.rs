@@ -32,6 +32,7 @@ mod image_check;
 mod input;
 mod jpeg;
 mod labels;
+mod lzw;
 mod masks;
 mod measure;
 mod pixels;
@@ -44,6 +45,7 @@ pub(crate) mod settings;
 mod simd;
 mod slots;
 mod sources;
+mod strips;
 mod taught;
 mod validate;
 mod verdict;
@@ -378,7 +380,7 @@ impl Predictor {
         let threads = turn.threads();
         let ((inputs, placement), doubts) = turn.prepare_within_budget(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-            let file = DecodedImage::decode(element.slice_ref(files[0]))?;
+            let file = DecodedImage::decode_on(element.slice_ref(files[0]), threads)?;
             let (decoded, warnings) = self.frame(&file, self.pass.is_some())?;
             let [width, height] = decoded.size();
             let image = decoded.crop([0, 0, width, height], self.input.is_gray());

@@ -1,6 +1,6 @@
-//! Finds what a PNG or TIFF file holds besides the pixels that its decoder gives. The only file that names `tiff`. Pure.
+//! Finds what a PNG or TIFF file holds besides the pixels that its decoder gives. Pure.
 
-use std::{borrow::Cow, io::Cursor};
+use std::{borrow::Cow, io::Cursor, ops::Range};
 
 use lineside_wire::image_check::FULL_RANGE_CHUNK;
 use tiff::{
@@ -20,9 +20,13 @@ pub(super) const PARTS_MAX: usize = 32_768;
 pub(super) const PREVIEWS_MAX: usize = 16;
 
 /// The value of `PlanarConfiguration` for a plane for each channel.
-const PLANAR: u64 = 2;
+pub(super) const PLANAR: u64 = 2;
 
-/// The value of `Compression` for JPEG.
+/// Most compressed bytes that are read more than once. Some programs store equal tiles once, and those are small.
+const REPEATED_BYTES_MAX: usize = 64 << 20;
+
+/// Values of `Compression`.
+const UNCOMPRESSED: u64 = 1;
 const JPEG: u64 = 7;
 
 /// The value of `FillOrder` for bytes that begin with their lowest bit.
@@ -83,6 +87,13 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, TaskError> {
     if number(tags, Tag::Compression) == Some(JPEG) {
         return Err(TaskError::Sent(unsupported("TIFF", "it has JPEG compression")));
     }
+    // Compressed data may yield nothing for any length, so strips that all name the same bytes would take hours.
+    let read_bytes = |range: &Range<usize>| range.end.min(file.len()).saturating_sub(range.start);
+    if number(tags, Tag::Compression) > Some(UNCOMPRESSED)
+        && strips(tags).iter().flatten().map(read_bytes).sum::<usize>() > file.len() + REPEATED_BYTES_MAX
+    {
+        return Err(TaskError::Sent("the TIFF file is broken: its strips or tiles overlap".to_owned()));
+    }
     // Without this tag they are integers, which the decoder would take for floats.
     if colour.bit_depth() == 32 && number(tags, Tag::SampleFormat).is_none() {
         return Err(TaskError::Sent(unsupported("TIFF", "its samples are 32-bit integers")));
@@ -121,19 +132,30 @@ pub(super) fn with_usual_fill_order(file: &[u8]) -> Result<Cow<'_, [u8]>, TaskEr
     let broken = || {
         TaskError::Sent("the TIFF file is broken: its strips or tiles overlap, or lie outside it".to_owned())
     };
+    let (mut reversed, mut budget) = (file.to_vec(), file.len());
+    for range in strips(tags).ok_or_else(broken)? {
+        // Overlaps would make the time quadratic.
+        budget = budget.checked_sub(range.len()).ok_or_else(broken)?;
+        let strip = file.get(range.clone()).ok_or_else(broken)?;
+        reversed[range].iter_mut().zip(strip).for_each(|(to, from)| *to = from.reverse_bits());
+    }
+    Ok(reversed.into())
+}
+
+/// Where a TIFF file says that its strips or tiles are.
+pub(super) fn strips(tags: &mut IfdDecoder<'_>) -> Option<Vec<Range<usize>>> {
     let mut list = |either: [Tag; 2]| {
         either.into_iter().find_map(|tag| tags.find_tag_unsigned_vec::<usize>(tag).ok()?)
     };
-    let offsets = list([Tag::StripOffsets, Tag::TileOffsets]).ok_or_else(broken)?;
-    let lengths = list([Tag::StripByteCounts, Tag::TileByteCounts]).ok_or_else(broken)?;
-    let (mut reversed, mut budget) = (file.to_vec(), file.len());
-    for (offset, length) in offsets.into_iter().zip(lengths) {
-        // Overlaps would make the time quadratic.
-        budget = budget.checked_sub(length).ok_or_else(broken)?;
-        let strip = file.get(offset..offset.saturating_add(length)).ok_or_else(broken)?;
-        reversed[offset..].iter_mut().zip(strip).for_each(|(to, from)| *to = from.reverse_bits());
-    }
-    Ok(reversed.into())
+    let offsets = list([Tag::StripOffsets, Tag::TileOffsets])?;
+    let lengths = list([Tag::StripByteCounts, Tag::TileByteCounts])?;
+    Some(
+        offsets
+            .into_iter()
+            .zip(lengths)
+            .map(|(offset, length)| offset..offset.saturating_add(length))
+            .collect(),
+    )
 }
 
 /// Whether the first directory is the image, and only its previews follow. `None` if one of them cannot be read.
@@ -171,7 +193,7 @@ fn is_preview(tags: &mut IfdDecoder<'_>) -> bool {
 }
 
 /// The largest value of a tag. One that cannot be read counts as missing.
-fn number(tags: &mut IfdDecoder<'_>, tag: Tag) -> Option<u64> {
+pub(super) fn number(tags: &mut IfdDecoder<'_>, tag: Tag) -> Option<u64> {
     tags.find_tag_unsigned_vec::<u64>(tag).ok()??.into_iter().max()
 }
 

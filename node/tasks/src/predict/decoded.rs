@@ -42,9 +42,14 @@ impl DecodedImage {
     ///
     /// # Errors
     /// Why the file is no usable image, for its sender.
-    #[expect(clippy::needless_pass_by_value, reason = "the file is either kept, or freed once it is decoded")]
     pub fn decode(file: Bytes) -> Result<Self, TaskError> {
-        let Content { raster, deep, omission } = read(&file)?;
+        Self::decode_on(file, 1)
+    }
+
+    /// Like [`Self::decode`], on up to so many threads.
+    #[expect(clippy::needless_pass_by_value, reason = "the file is either kept, or freed once it is decoded")]
+    pub(super) fn decode_on(file: Bytes, threads: usize) -> Result<Self, TaskError> {
+        let Content { raster, deep, omission } = read(&file, threads)?;
         let Raster { width, height, format, bytes, is_bottom_up, .. } = raster;
         let rows = match bytes {
             Cow::Borrowed(rows) => file.slice_ref(rows),

@@ -6,7 +6,8 @@
 use std::io::Cursor;
 
 use image::{
-    DynamicImage, ExtendedColorType, ImageBuffer, ImageDecoder, ImageEncoder as _, ImageError, Limits,
+    ColorType, DynamicImage, ExtendedColorType, ImageBuffer, ImageDecoder, ImageEncoder as _, ImageError,
+    ImageResult, Limits,
     codecs::{
         bmp::BmpDecoder,
         png::{CompressionType, FilterType, PngDecoder, PngEncoder},
@@ -24,6 +25,7 @@ use super::{
     exif,
     jpeg::{JPEG_START, Jpeg},
     raster::{Format, Raster},
+    strips,
 };
 use crate::error::TaskError;
 
@@ -63,9 +65,9 @@ pub(super) struct Content<'a> {
 ///
 /// # Errors
 /// In words for who sent it.
-pub(super) fn read(file: &[u8]) -> Result<Content<'_>, TaskError> {
+pub(super) fn read(file: &[u8], threads: usize) -> Result<Content<'_>, TaskError> {
     // A decoder that panics on a file is that file's fault alone.
-    guarded(|| decode_file(file)).unwrap_or_else(|panic| {
+    guarded(|| decode_file(file, threads)).unwrap_or_else(|panic| {
         Err(TaskError::Sent(format!(
             "the image cannot be decoded: {}",
             clipped(&panic.to_string(), COMPLAINT_CHARS_MAX)
@@ -75,7 +77,7 @@ pub(super) fn read(file: &[u8]) -> Result<Content<'_>, TaskError> {
 
 /// The raster of [`read`]. `gray` is for who needs the brightness alone.
 pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Raster<'_>, TaskError> {
-    read(file).map(|content| Raster { as_gray: gray, ..content.raster })
+    read(file, 1).map(|content| Raster { as_gray: gray, ..content.raster })
 }
 
 /// An uncompressed PNG file of 16-bit samples, which fill `width` times `height` gray or RGB pixels.
@@ -110,7 +112,7 @@ pub fn is_read_in_place(file: &[u8]) -> bool {
     let _either = (
         file.strip_prefix(PNG_SIGNATURE).map(container::png),
         Jpeg::parse(file).map(|jpeg| jpeg.exif.map(exif::orientation)),
-        container::tiff(file),
+        container::tiff(file).map(|_| strips::agrees_with_general_decoder(file, 2)),
         container::with_usual_fill_order(file),
     );
     let Ok(decoder) = BmpDecoder::new(Cursor::new(file)) else { return false };
@@ -128,7 +130,7 @@ pub fn is_read_in_place(file: &[u8]) -> bool {
     true
 }
 
-fn decode_file(file: &[u8]) -> Result<Content<'_>, TaskError> {
+fn decode_file(file: &[u8], threads: usize) -> Result<Content<'_>, TaskError> {
     let mut limits = Limits::no_limits();
     limits.max_alloc = Some(DECODED_BYTES_MAX);
     if file.starts_with(JPEG_START) {
@@ -158,9 +160,38 @@ fn decode_file(file: &[u8]) -> Result<Content<'_>, TaskError> {
             .map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         decoder.set_limits(limits).map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
-        pixels("TIFF", decoder, container::tiff(file)?)
+        pixels("TIFF", StripDecoder { general: decoder, file, threads }, container::tiff(file)?)
     } else {
         Err(TaskError::Sent(format!("not a JPEG, PNG, BMP or TIFF: it begins with {}", beginning(file))))
+    }
+}
+
+/// A TIFF decoder that leaves what it can to [`strips`].
+struct StripDecoder<'a> {
+    general: TiffDecoder<Cursor<&'a [u8]>>,
+    file: &'a [u8],
+    threads: usize,
+}
+
+impl ImageDecoder for StripDecoder<'_> {
+    fn dimensions(&self) -> (u32, u32) {
+        self.general.dimensions()
+    }
+
+    fn color_type(&self) -> ColorType {
+        self.general.color_type()
+    }
+
+    fn orientation(&mut self) -> ImageResult<Orientation> {
+        self.general.orientation()
+    }
+
+    fn read_image(self, pixels: &mut [u8]) -> ImageResult<()> {
+        strips::decode(self.file, pixels, self.threads).map_or_else(|| self.general.read_image(pixels), Ok)
+    }
+
+    fn read_image_boxed(self: Box<Self>, pixels: &mut [u8]) -> ImageResult<()> {
+        self.read_image(pixels)
     }
 }
 
@@ -458,7 +489,7 @@ pub(super) mod tests {
             (vec![&gray[..], &gray[..]], Some(FURTHER_IMAGE)),
         ] {
             let file = parts.concat();
-            assert_eq!(read(&file).unwrap().omission, omission);
+            assert_eq!(read(&file, 1).unwrap().omission, omission);
             assert_eq!(decode(&file, false).unwrap(), decode(parts[0], false).unwrap());
         }
     }

@@ -103,9 +103,16 @@ impl<'a> Jpeg<'a> {
     /// The coded data is invalid, or does not fill the image.
     pub(super) fn decode(&self) -> Result<Vec<u8>, TaskError> {
         let colours = if self.is_gray() { ColorSpace::Luma } else { ColorSpace::RGB };
-        let pixels =
-            decoder(&self.copy, options().set_strict_mode(true).jpeg_set_out_colorspace(colours)).decode();
-        pixels.map_err(|error| {
+        // The decoder's own buffer would be cleared once more.
+        let mut pixels = vec![0; self.size.0 as usize * self.size.1 as usize * colours.num_components()];
+        let mut decoder =
+            decoder(&self.copy, options().set_strict_mode(true).jpeg_set_out_colorspace(colours));
+        let decoded = decoder.decode_into(&mut pixels);
+        // A decoder that found another size would leave the rest black.
+        if decoded.is_ok() && decoder.output_buffer_size() != Some(pixels.len()) {
+            return Err(TaskError::Sent(damaged("its pixels do not fill its size")));
+        }
+        decoded.map(|()| pixels).map_err(|error| {
             TaskError::Sent(if is_usual(&self.sampling) {
                 damaged(error.to_string().trim().trim_matches('"'))
             } else {
