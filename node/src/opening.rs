@@ -35,7 +35,7 @@ use lineside_node_repository::{
     settings::{DeclaredTensors, NokDifference, SettingError, Settings, Source},
 };
 use lineside_node_runtime::{
-    backend::{Backend, Options, Session, forget_cached, guarded},
+    backend::{Backend, Handover, Options, Session, forget_cached, guarded},
     line::LineGate,
     measure::{self, Decision},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
@@ -147,7 +147,10 @@ impl ModelOpener {
         let ScannedVersion { files, source, graph: scanned, .. } = version;
         let settings = version.settings.clone();
         self.give_way();
-        let validation = self.validated(backend_files, &settings, scanned)?;
+        let shares_weights = self.trial.is_some() && self.sessions.get() > 1;
+        let directory = shares_weights.then(|| tempfile::TempDir::with_prefix("lineside-").ok()).flatten();
+        let handover = directory.as_ref().map(tempfile::TempDir::path);
+        let validation = self.validated(backend_files, &settings, scanned, handover)?;
         self.give_way();
         if let Some(folder) = folder_of(&backend_files.model) {
             return self.open_language_model(
@@ -159,8 +162,12 @@ impl ModelOpener {
             );
         }
         let options = self.options(name, backend_files, &settings, scanned, validation.as_ref());
-        let mut opened =
-            guarded(|| self.engine.open(&backend_files.model, &options))?.map_err(LoadError::runtime)?;
+        let first_options =
+            Options { handover: handover.map(Path::to_owned).map(Handover::Read), ..options.clone() };
+        let mut opened = guarded(|| self.engine.open(&backend_files.model, &first_options))?
+            .map_err(LoadError::runtime)?;
+        // The sessions have mapped its files.
+        drop(directory);
         let mut sessions = std::mem::take(&mut opened.sessions);
 
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
@@ -199,6 +206,7 @@ impl ModelOpener {
         files: &Files,
         settings: &Settings,
         scanned: &ScannedModel,
+        handover: Option<&Path>,
     ) -> Result<Option<ValidationResult>, LoadError> {
         let Some(config) = &self.trial else { return Ok(None) };
         let library_name = self.engine.library();
@@ -210,6 +218,7 @@ impl ModelOpener {
             settings,
             scanned,
             kept: self.cache.as_deref(),
+            handover,
         };
         validate(config, &subject).map(Some)
     }
@@ -239,6 +248,7 @@ impl ModelOpener {
             cache: self.cache.as_deref().filter(|_| settings.execution.cache).map(Path::to_owned),
             sha256: scanned.sha256.clone(),
             checked: files.checked.clone(),
+            handover: None,
         }
     }
 

@@ -17,7 +17,8 @@ use lineside_node_repository::{
 };
 use lineside_node_runtime::{
     backend::{
-        Backend as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, Panic, STACK_BYTES, guarded, providers::CPU,
+        Backend as _, Handover, MESSAGE_CHARS_MAX, OnnxRuntime, Options, Panic, STACK_BYTES, guarded,
+        providers::CPU,
     },
     measure::{measure, time_run},
     memory::{available_bytes, resident_bytes},
@@ -92,6 +93,7 @@ fn execute(request: &ValidationRequest) -> Result<ValidationResult, LoadError> {
         execution: settings.execution.clone(),
         cache: request.cache.clone().filter(|_| settings.execution.cache),
         sha256: request.sha256.clone(),
+        handover: request.handover.clone().map(Handover::Write),
         ..Options::default()
     };
     let mut opened = engine.open(&request.model, &options).map_err(LoadError::validation)?;

@@ -130,6 +130,17 @@ pub struct Options {
     pub sha256: String,
     /// The files that passed the load check, if there is one. Every later open of the model must confirm them too.
     pub checked: Option<CheckedFiles>,
+    /// The directory through which the validation run gives the node its optimised model, unless `cache` does that.
+    pub handover: Option<Handover>,
+}
+
+/// One side of a directory that spares the node from optimising a model again after its validation run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Handover {
+    /// The validation run writes the optimised model there.
+    Write(PathBuf),
+    /// The node opens it, if it is there.
+    Read(PathBuf),
 }
 
 impl Options {
@@ -164,6 +175,7 @@ impl Default for Options {
             cache: None,
             sha256: String::new(),
             checked: None,
+            handover: None,
         }
     }
 }

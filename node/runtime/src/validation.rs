@@ -78,6 +78,8 @@ pub struct ValidationTarget<'a> {
     pub scanned: &'a ScannedModel,
     /// The cache directory for results. `None` disables caching.
     pub kept: Option<&'a Path>,
+    /// An empty directory for the optimised model.
+    pub handover: Option<&'a Path>,
 }
 
 /// The input of the child process.
@@ -89,6 +91,7 @@ pub struct ValidationRequest {
     pub model: PathBuf,
     pub settings: PathBuf,
     pub cache: Option<PathBuf>,
+    pub handover: Option<PathBuf>,
     pub sha256: String,
     pub time_max: Duration,
     pub memory_max: u64,
@@ -122,6 +125,7 @@ pub fn validate(
         model: target.files.model.clone(),
         settings: target.files.settings.clone(),
         cache: target.kept.map(Path::to_owned),
+        handover: target.handover.map(Path::to_owned),
         sha256: target.scanned.sha256.clone(),
         time_max: config.time_max,
         memory_max: config.memory_max,

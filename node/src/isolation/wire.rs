@@ -74,6 +74,7 @@ impl OpenRequest {
             wide_threads: _,
             name: _,
             checked: _,
+            handover: _,
         } = options.clone();
         let cache = cache.or_else(|| home.filter(|_| sessions > 1).map(Path::to_owned));
         let library = library.to_owned();

@@ -86,6 +86,7 @@ impl Bench {
         let (_, settings) =
             Source::read(self.home.path(), &self.files.settings, &[]).map_err(|error| error.to_string())?;
         let subject = ValidationTarget {
+            handover: None,
             settings: &settings,
             library: &library,
             library_name,

@@ -10,7 +10,7 @@ use ort::session::builder::{GraphOptimizationLevel, SessionBuilder};
 use tracing::debug;
 
 use super::{
-    Backend, OpenError, OpenedSessions, Options, Session, allocator,
+    Backend, Handover, OpenError, OpenedSessions, Options, Session, allocator,
     explain::explain,
     guarded,
     library::OnnxRuntime,
@@ -112,13 +112,18 @@ impl Opener<'_> {
         let wide_threads =
             self.options.wide_threads.filter(|_| self.usable.iter().all(UsableProvider::can_be_wide));
         // Other providers cache their compiled models themselves, on their device.
-        let location = match provider_cache {
+        let location = match (provider_cache, &self.options.handover) {
             _ if !is_cpu => None,
-            Some(provider_cache) => {
+            (Some(provider_cache), _) => {
                 Some(Location::Cached { home: provider_cache.home, key: provider_cache.key })
             }
-            None if count > 1 || wide_threads.is_some() => Some(Location::Temporary),
-            None => None,
+            (None, Some(Handover::Write(directory))) => Some(Location::ForNode(directory)),
+            // As on a load without a validation run, so that the results are the same bit for bit.
+            (None, _) if count == 1 && wide_threads.is_none() => None,
+            (None, Some(Handover::Read(directory))) if optimized_cache::is_handed_over(directory) => {
+                Some(Location::FromValidation(directory))
+            }
+            (None, _) => Some(Location::Temporary),
         };
         let optimised = match location.as_ref().map(|location| location.open(model, self)) {
             Some(Ok(optimised)) => Some(optimised),

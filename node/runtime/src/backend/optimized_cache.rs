@@ -43,6 +43,9 @@ pub(super) const GRAPH: &str = "model.onnx";
 /// The file name of the weights, which are beside the graph.
 pub(super) const WEIGHTS: &str = "weights.bin";
 
+/// The name that an optimised model gets in the directory of a handover, once it is whole.
+const HANDED_OVER: &str = "optimised";
+
 /// The name prefix of unfinished directories.
 const UNFINISHED_PREFIX: &str = ".optimising-";
 
@@ -79,6 +82,15 @@ pub(super) enum Location<'a> {
     Cached { home: &'a Path, key: &'a str },
     /// In a temporary directory, for the sessions of one version.
     Temporary,
+    /// In this directory, which the node reads after the validation run. That run uses the session that optimises.
+    ForNode(&'a Path),
+    /// In this directory, where the validation run has left it.
+    FromValidation(&'a Path),
+}
+
+/// Whether a validation run has left a whole optimised model in `directory`.
+pub(super) fn is_handed_over(directory: &Path) -> bool {
+    directory.join(HANDED_OVER).is_dir()
 }
 
 /// A version's optimised model, and its first session.
@@ -110,6 +122,14 @@ impl Location<'_> {
                 let optimised = open(temp_dir.path())?;
                 Ok(OptimizedModel { temp_dir: Some(temp_dir), ..optimised })
             }
+            Self::ForNode(directory) => {
+                let written =
+                    TempDir::with_prefix_in(UNFINISHED_PREFIX, directory).map_err(LoadError::runtime)?;
+                let first = write_optimised(model, opener, written.path())?;
+                fs::rename(written.path(), directory.join(HANDED_OVER)).map_err(LoadError::runtime)?;
+                Ok(OptimizedModel { graph: directory.join(HANDED_OVER).join(GRAPH), first, temp_dir: None })
+            }
+            Self::FromValidation(directory) => open(&directory.join(HANDED_OVER)),
             Self::Cached { home, key } => {
                 for directory in find_entries(home, key).map_err(LoadError::runtime)? {
                     let is_intact = hash(&directory)
@@ -130,22 +150,25 @@ impl Location<'_> {
     }
 }
 
-/// Writes the optimised model, and ensures that it has the original's inputs and outputs.
-fn write_optimised(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<(), LoadError> {
-    let open = |file: &Path, mode| opener.open(file, mode).map_err(|error| error.message().to_owned());
-    let session = |file: &Path, mode| signature(&open(file, mode)?).map_err(|error| error.to_string());
+/// Writes the optimised model, and ensures that it has the original's inputs and outputs. Returns the original's session.
+fn write_optimised(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<Session, LoadError> {
+    let open = |file: &Path, mode| {
+        let session =
+            opener.open(file, mode).map_err(|error| LoadError::Runtime(error.message().to_owned()))?;
+        signature(&session).map(|signature| (session, signature)).map_err(LoadError::runtime)
+    };
     let graph = directory.join(GRAPH);
-    let wanted = session(model, OpenMode::Writing(directory)).map_err(LoadError::Runtime)?;
-    if wanted == session(&graph, OpenMode::Optimised).map_err(LoadError::Runtime)? {
-        return Ok(());
+    let (original, wanted) = open(model, OpenMode::Writing(directory))?;
+    if wanted == open(&graph, OpenMode::Optimised)?.1 {
+        return Ok(original);
     }
     let names: Vec<&str> = wanted.inputs.iter().map(|spec| spec.name.as_str()).collect();
     let written = fs::read(&graph).map_err(LoadError::runtime)?;
     let trimmed = remove_extra_inputs(&written, &names)
         .ok_or_else(|| LoadError::Runtime("what was written is not a model".to_owned()))?;
     fs::write(&graph, trimmed).map_err(LoadError::runtime)?;
-    if wanted == session(&graph, OpenMode::Optimised).map_err(LoadError::Runtime)? {
-        Ok(())
+    if wanted == open(&graph, OpenMode::Optimised)?.1 {
+        Ok(original)
     } else {
         Err(LoadError::Runtime("the optimised model has different inputs or outputs".to_owned()))
     }
