@@ -19,7 +19,10 @@ use futures_util::{Stream, TryFutureExt, future::join_all};
 use lineside_certs::{Credentials, PeerIdentity, Refusal};
 use lineside_wire::{Greeting, NodeId, method};
 use quinn::{Endpoint, VarInt};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -48,6 +51,9 @@ use closed_ports::ClosedPorts;
 use parking_lot::Mutex;
 use secondary_endpoint::SecondaryEndpoint;
 use tls_config::DialConfig;
+
+/// How often shutdown checks that the peers have been notified.
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How long shutdown waits for connections to drain.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -559,9 +565,26 @@ impl Mesh {
         self.0.closing.cancel();
         // Breaks a reference cycle: the handler may hold this mesh.
         self.0.enrolment.send_replace(None);
+        let peers = Vec::from_iter(self.0.table.all().into_iter().filter(|peer| peer.is_open()));
+        let sent = |peer: &Arc<Peer>| peer.connection.stats().udp_tx.datagrams;
+        let sent_before = Vec::from_iter(peers.iter().map(|peer| {
+            peer.connection.close(VarInt::from(CloseCode::Bye), b"bye");
+            sent(peer)
+        }));
         self.0.endpoint.close(VarInt::from(CloseCode::Bye), b"bye");
+        let notified = async {
+            sleep(CLOSE_CHECK_INTERVAL).await;
+            while peers.iter().zip(&sent_before).any(|(peer, before)| sent(peer) == *before) {
+                sleep(CLOSE_CHECK_INTERVAL).await;
+            }
+        };
         let drained = async {
-            self.0.endpoint.wait_idle().await;
+            // An endpoint is idle 80 ms after its last packet, in case that must be repeated. Only a listener needs
+            // that: calls to it would otherwise wait for their timeout.
+            tokio::select! {
+                () = self.0.endpoint.wait_idle() => {}
+                () = notified, if self.0.context.config.listen.is_none() => {}
+            }
             self.0.tasks.close();
             self.0.tasks.wait().await;
         };

@@ -19,6 +19,7 @@ use lineside_wire::{CancelParams, EncodedFrame, Fault, FaultCode, Greeting, Node
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::{
     sync::broadcast::error::RecvError,
+    sync::oneshot,
     task::{JoinError, JoinSet},
     time::sleep,
 };
@@ -190,9 +191,12 @@ impl Peer {
             let (writer, reader) = (Arc::clone(&this), Arc::clone(&this));
             tasks.spawn(async move { writer.close_after(writer.shared.write_backlog()).await });
             tasks.spawn(async move { reader.close_after(reader.shared.read(responses)).await });
+            // Its timers fire about once per call, and would have everything else below polled each time.
+            let (watched, (report, gone)) = (Arc::clone(&this), oneshot::channel());
+            tasks.spawn(async move { _ = report.send(watched.until_gone().await) });
             let reason = tokio::select! {
                 reason = serve_incoming(&connection, &mut tasks, serve_context) => reason,
-                gone = this.until_gone() => {
+                Ok(gone) = gone => {
                     let why = match gone {
                         Gone::PortClosed => "connection refused: its process has exited",
                         Gone::Silent => "the peer stopped acknowledging packets",
