@@ -270,11 +270,11 @@ release:
     tests/builds/run reproducible source arm
     {{ just_executable() }} bench gateway --instructions --check
 
-# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), balancing, troubles, latency, links, pipeline, resources, rows, rpc, gateway, forms, engine, hop, generate, station, jobs, copies, failover, upstreams, members, chunks, address, teach, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), matrix, balancing, troubles, latency, links, pipeline, resources, rows, rpc, gateway, forms, engine, hop, generate, station, jobs, copies, failover, upstreams, members, chunks, address, teach, json or start; see docs/reference/benchmarks.md.
 [group("measure")]
 bench what="table" *args="":
     cargo build --release -p lineside -p lineside-bench --features lineside-bench/tonic-peer
-    {{ if what =~ '^(balancing|troubles|generate|latency|links|pipeline|resources|rows|teach|station)$' { "tests/bench/peers/" + what } else if what =~ '^(upstreams|members|chunks|address|hop)$' { "PYTHONPATH=tests/python python3 -B tests/bench/peers/" + what + ".py target/release/lineside" } else { "target/release/lineside-bench " + what } }} {{args}}
+    {{ if what =~ '^(matrix|balancing|troubles|generate|latency|links|pipeline|resources|rows|teach|station)$' { "tests/bench/peers/" + what } else if what =~ '^(upstreams|members|chunks|address|hop)$' { "PYTHONPATH=tests/python python3 -B tests/bench/peers/" + what + ".py target/release/lineside" } else { "target/release/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 [group("measure")]

@@ -16,6 +16,7 @@ pub(crate) enum System {
     Tonic,
     Udp,
     Echo,
+    Floor,
     Bare,
 }
 

@@ -19,6 +19,7 @@
 //! against itself (the null pair) shows how much of a ratio is noise. CPU is that of all processes together.
 
 mod children;
+mod client;
 mod compare;
 mod copies;
 mod cpu;
@@ -80,6 +81,9 @@ enum What {
     /// A server of one of the measured systems, in a process of its own
     #[command(hide = true)]
     Serve(ServeArgs),
+    /// The Rust client of `just bench matrix`
+    #[command(hide = true)]
+    Client(client::Args),
 }
 
 /// The allocator of the product, for every system that is measured.
@@ -100,6 +104,7 @@ fn main() -> ExitCode {
         What::Json(args) => json::run(&args),
         What::Start(args) => start::run(&args),
         What::Station(args) => station::run(&args),
+        What::Client(args) => client::run(&args),
         What::Serve(args) => serve(&args),
     };
     match ended {

@@ -27,6 +27,9 @@ pub(crate) struct ServeArgs {
     /// Where the echo listens.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
+    /// The node behind the least possible gateway.
+    #[arg(long)]
+    node: Option<SocketAddr>,
 }
 
 /// Serves until stdin ends.
@@ -39,6 +42,7 @@ pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<()> {
         System::Echo => {
             gateway::echo::serve(identity()?, args.library.as_deref(), args.model.as_deref(), args.listen)
         }
+        System::Floor => gateway::floor::serve(identity()?, args.node.context("--node is needed")?),
         System::Bare => start::bare::serve(args.library.as_deref(), args.model.as_deref()),
     }
 }

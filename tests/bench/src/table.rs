@@ -190,6 +190,7 @@ fn measure_ratios(args: &Args, binary: &Path, library: &Path) -> anyhow::Result<
     }
     if args.wants(Part::Gateway) {
         ratios.extend(gateway::measure(&gateway::Args {
+            own_core: false,
             pairs: args.pairs,
             counting: gateway::CountingArgs::default(),
             main_only: args.main,

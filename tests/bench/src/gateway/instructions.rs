@@ -3,6 +3,7 @@
 
 use std::{
     fs, mem,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -12,8 +13,9 @@ use anyhow::{Context as _, bail, ensure};
 use lineside_lab::{Http, command};
 use lineside_wire::Role;
 
-use super::{body::Body, wrk};
+use super::{body::Body, floor, wrk};
 use crate::{
+    children::Process,
     engine::served,
     identities::Identities,
     member::{Member, models, now},
@@ -54,7 +56,7 @@ impl Counted {
     pub(crate) const fn target(self) -> u64 {
         match self {
             Self::Up | Self::Node => 70_000,
-            Self::Gateway => 80_000,
+            Self::Gateway => 60_000,
         }
     }
 }
@@ -73,25 +75,60 @@ pub(crate) fn measure(
     identities.issue(Role::Node, "node", "node/identity")?;
     identities.issue(Role::Gateway, "gateway", "gateway/identity")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (floor, profile) = count_floor(&runtime, binary, &identities, library)?;
+    println!("instructions per request, the least possible gateway: {floor}");
+    keep_profile(&profile, "floor", keep)?;
     let mut counts = Vec::new();
     for counted in Counted::ALL {
         let (name, target) = (counted.name(), counted.target());
         let members = start(binary, &identities, library, counted)?;
-        let (instructions, profile) = runtime.block_on(count(&members))?;
+        let (instructions, profile) =
+            runtime.block_on(count(members.http.http()?, members.counted_pid(), &members.counts))?;
         println!("instructions per request, {name}: {instructions}, target at most {target}");
-        if let Some(keep) = keep {
-            let kept = keep.join(format!("{name}.out"));
-            fs::create_dir_all(keep)
-                .and_then(|()| fs::copy(profile, &kept))
-                .with_context(|| format!("cannot write {}", kept.display()))?;
-            println!(
-                "  its {SAMPLE_REQUESTS} requests: callgrind_annotate --inclusive=yes {}",
-                kept.display()
-            );
-        }
+        keep_profile(&profile, name, keep)?;
         counts.push((counted, instructions));
     }
     Ok(counts)
+}
+
+fn keep_profile(profile: &Path, name: &str, keep: Option<&Path>) -> anyhow::Result<()> {
+    let Some(keep) = keep else { return Ok(()) };
+    let kept = keep.join(format!("{name}.out"));
+    fs::create_dir_all(keep)
+        .and_then(|()| fs::copy(profile, &kept))
+        .with_context(|| format!("cannot write {}", kept.display()))?;
+    println!("  its {SAMPLE_REQUESTS} requests: callgrind_annotate --inclusive=yes {}", kept.display());
+    Ok(())
+}
+
+fn count_floor(
+    runtime: &tokio::runtime::Runtime,
+    binary: &Path,
+    identities: &Identities,
+    library: Option<&Path>,
+) -> anyhow::Result<(u64, PathBuf)> {
+    let counts = identities.home.path().join("callgrind-floor");
+    let node = Member::start_by(
+        command(binary),
+        &identities.home.path().join("node"),
+        &node_arguments("node", identities, library)?.iter().map(String::as_str).collect::<Vec<_>>(),
+    )?;
+    let identity = identities.issue(Role::Gateway, "floor", "floor/identity")?;
+    let command = floor::command(under_valgrind(&std::env::current_exe()?, &counts), &identity, &node);
+    let floor = Process::announced(command, "floor")?;
+    runtime.block_on(count(floor.address, floor.pid(), &counts))
+}
+
+/// The arguments of a member with one model: each is measured at its load, which takes long here.
+fn node_arguments(
+    role: &str,
+    identities: &Identities,
+    library: Option<&Path>,
+) -> anyhow::Result<Vec<String>> {
+    let models = served::repository(identities, &[("add", &models().join("add"))])?;
+    let library =
+        library.into_iter().flat_map(|library| ["--onnxruntime".to_owned(), library.display().to_string()]);
+    Ok([role, "--no-mdns", "--models", &models].map(str::to_owned).into_iter().chain(library).collect())
 }
 
 /// Members on the way of a request, and which of them is counted.
@@ -104,6 +141,12 @@ struct Members {
     counts: PathBuf,
 }
 
+impl Members {
+    fn counted_pid(&self) -> u32 {
+        self.node.as_ref().filter(|_| self.counted == Counted::Node).unwrap_or(&self.http).pid()
+    }
+}
+
 fn start(
     binary: &Path,
     identities: &Identities,
@@ -112,22 +155,18 @@ fn start(
 ) -> anyhow::Result<Members> {
     let home = identities.home.path();
     let counts = home.join(format!("callgrind-{}", counted.name()));
-    // One model: each is measured at its load, which takes long here.
-    let models = served::repository(identities, &[("add", &models().join("add"))])?;
-    let library = library.map(|library| library.display().to_string());
     let start = |name: &str, arguments: &[&str], is_counted: bool| {
         let command = if is_counted { under_valgrind(binary, &counts) } else { command(binary) };
         Member::start_by(command, &home.join(name), arguments)
     };
-    let with_models = |first: &'static str| {
-        let library = library.iter().flat_map(|library| ["--onnxruntime", library]);
-        [first, "--no-mdns", "--models", &models].into_iter().chain(library).collect::<Vec<_>>()
-    };
+    let with_models =
+        node_arguments(if counted == Counted::Up { "up" } else { "node" }, identities, library)?;
+    let with_models = Vec::from_iter(with_models.iter().map(String::as_str));
     if counted == Counted::Up {
-        let arguments = [with_models("up"), vec!["--http", "127.0.0.1:0"]].concat();
+        let arguments = [with_models, vec!["--http", "127.0.0.1:0"]].concat();
         return Ok(Members { http: start("up", &arguments, true)?, node: None, counted, counts });
     }
-    let node = start("node", &with_models("node"), counted == Counted::Node)?;
+    let node = start("node", &with_models, counted == Counted::Node)?;
     let seed = node.addresses.members.to_string();
     let arguments = ["gateway", "--no-mdns", "--http", "127.0.0.1:0", "--shards", "1", "--seed", &seed];
     let http = start("gateway", &arguments, counted == Counted::Gateway)?;
@@ -145,16 +184,12 @@ fn under_valgrind(binary: &Path, counts: &Path) -> Command {
 }
 
 /// Instructions of one request, and the profile that they are from.
-async fn count(members: &Members) -> anyhow::Result<(u64, PathBuf)> {
-    let mut http = Http::new(members.http.http()?);
+async fn count(address: SocketAddr, pid: u32, counts: &Path) -> anyhow::Result<(u64, PathBuf)> {
+    let mut http = Http::new(address);
     let body = Body::small();
     wait_until_served(&mut http, &body).await?;
-    let counted = match (&members.node, members.counted) {
-        (Some(node), Counted::Node) => node,
-        _ => &members.http,
-    };
-    tell_callgrind(counted, &["instrumentation", "on"])?;
-    let mut dumps = Dumps { member: counted, counts: &members.counts, taken: 0, since: now() };
+    tell_callgrind(pid, &["instrumentation", "on"])?;
+    let mut dumps = Dumps { pid, counts, taken: 0, since: now() };
     let mut samples = Vec::new();
     for _ in 0..SAMPLES {
         for _ in 0..SAMPLE_REQUESTS {
@@ -189,7 +224,7 @@ impl Sample {
 
 /// The dumps of one member's callgrind.
 struct Dumps<'a> {
-    member: &'a Member,
+    pid: u32,
     counts: &'a Path,
     taken: u32,
     since: Instant,
@@ -199,7 +234,7 @@ impl Dumps<'_> {
     /// What was counted since the last one.
     fn take(&mut self) -> anyhow::Result<Sample> {
         // A dump resets the counts, and goes to a file of its own with a number behind the name.
-        tell_callgrind(self.member, &["dump"])?;
+        tell_callgrind(self.pid, &["dump"])?;
         let end = now();
         let elapsed = end - mem::replace(&mut self.since, end);
         self.taken += 1;
@@ -222,8 +257,8 @@ async fn wait_until_served(http: &mut Http, body: &Body) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn tell_callgrind(member: &Member, words: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new("vgdb").arg(format!("--pid={}", member.pid())).args(words).output();
+fn tell_callgrind(pid: u32, words: &[&str]) -> anyhow::Result<()> {
+    let output = Command::new("vgdb").arg(format!("--pid={pid}")).args(words).output();
     let output = output.context("vgdb is needed, which comes with valgrind")?;
     ensure!(output.status.success(), "vgdb failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())

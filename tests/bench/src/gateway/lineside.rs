@@ -54,6 +54,11 @@ impl Cluster {
         Self { gateway, node: None }.answering()
     }
 
+    /// The member that runs the model.
+    pub(crate) fn node(&self) -> &Member {
+        self.node.as_ref().unwrap_or(&self.gateway)
+    }
+
     /// The same, once it answers.
     fn answering(self) -> anyhow::Result<Self> {
         let end = now() + UP_WITHIN;

@@ -10,9 +10,12 @@
 mod accepted;
 pub(crate) mod body;
 pub(crate) mod echo;
+pub(crate) mod floor;
+mod haproxy;
 pub(crate) mod instructions;
 mod lineside;
 pub(crate) mod nginx;
+mod own_core;
 mod runner;
 pub(crate) mod wrk;
 
@@ -42,6 +45,9 @@ pub(crate) struct Args {
     /// Only a gateway and a node with small requests, beside nginx with the model.
     #[arg(skip)]
     pub(crate) main_only: bool,
+    /// Put each gateway on a core of its own, beside nginx, HAProxy and the least possible one, and count only its CPU
+    #[arg(long)]
+    pub(crate) own_core: bool,
     /// Seconds of one round
     #[arg(long, default_value_t = 2)]
     pub(crate) round_s: u64,
@@ -117,16 +123,18 @@ impl Measured for Case<'_> {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let counting = &args.counting;
+    let (counting, binary) = (&args.counting, member::binary(args.lineside.clone())?);
     if !counting.instructions {
         print_machine();
         print_head();
-        let ratios = measure(args)?;
+        let ratios = if args.own_core { own_core::measure(args, &binary)? } else { measure(args)? };
         if let Some(path) = &args.json {
             std::fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
         }
+        if args.own_core {
+            return Ok(());
+        }
     }
-    let binary = member::binary(args.lineside.clone())?;
     let counts = instructions::measure(&binary, args.onnxruntime.as_deref(), counting.keep.as_deref())?;
     if counting.check {
         accepted::check(&counts)?;

@@ -59,25 +59,40 @@ pub(crate) struct Upstream<'a> {
 
 /// Starts nginx, and waits until it takes connections.
 pub(crate) fn launch(home: &Path, upstream: &Upstream<'_>) -> anyhow::Result<Process> {
-    // Free a moment later; nobody else asks for ports here in between.
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let address = free_address()?;
     let home = home.join(format!("nginx-{}", address.port()));
     fs::create_dir_all(&home)?;
     fs::write(home.join("nginx.conf"), config(&home, address, upstream))?;
-    let child = Command::new("nginx")
-        .args(["-c".as_ref(), home.join("nginx.conf").as_os_str(), "-p".as_ref(), home.as_os_str()])
-        .stdin(Stdio::null())
-        .stderr(fs::File::create(home.join("stderr"))?)
-        .spawn()
-        .context("cannot start nginx")?;
-    let nginx = Process::adopt(child, address);
+    listening(
+        Command::new("nginx").arg("-c").arg(home.join("nginx.conf")).arg("-p").arg(&home),
+        address,
+        &home,
+    )
+}
+
+/// Free a moment later; nobody else asks for ports here in between.
+pub(super) fn free_address() -> std::io::Result<SocketAddr> {
+    TcpListener::bind("127.0.0.1:0")?.local_addr()
+}
+
+/// Starts a proxy, whose errors go to `home`, and waits until it takes connections.
+pub(super) fn listening(command: &mut Command, address: SocketAddr, home: &Path) -> anyhow::Result<Process> {
+    let name = command.get_program().display().to_string();
+    let child = command.stdin(Stdio::null()).stderr(fs::File::create(home.join("stderr"))?).spawn();
+    let proxy = Process::adopt(child.with_context(|| format!("cannot start {name}"))?, address);
     for _ in 0..100 {
         if std::net::TcpStream::connect(address).is_ok() {
-            return Ok(nginx);
+            return Ok(proxy);
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    bail!("nginx did not start: {}", fs::read_to_string(home.join("stderr")).unwrap_or_default())
+    bail!("{name} did not start: {}", fs::read_to_string(home.join("stderr")).unwrap_or_default())
+}
+
+/// A process and its workers.
+pub(super) fn with_children(pid: u32) -> Vec<u32> {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    children.split_whitespace().filter_map(|pid| pid.parse().ok()).chain([pid]).collect()
 }
 
 impl Gateway for Nginx {
@@ -86,16 +101,12 @@ impl Gateway for Nginx {
     }
 
     fn pids(&self) -> Vec<u32> {
-        let master = self.nginx.pid();
-        let children =
-            fs::read_to_string(format!("/proc/{master}/task/{master}/children")).unwrap_or_default();
-        let workers = children.split_whitespace().filter_map(|pid| pid.parse().ok());
-        workers.chain([master, self.backend.pid()]).collect()
+        [with_children(self.nginx.pid()), vec![self.backend.pid()]].concat()
     }
 }
 
 /// The server behind it: adds on the spot, or with a library by ONNX Runtime.
-fn backend(node: &Path, library: Option<&Path>) -> anyhow::Result<Process> {
+pub(super) fn backend(node: &Path, library: Option<&Path>) -> anyhow::Result<Process> {
     let Some(library) = library else { return Process::serve(System::Echo, node, 0) };
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["serve", "echo", "--identity"]).arg(node);

@@ -62,7 +62,7 @@ impl Service for Answers {
     }
 }
 
-fn mesh(config: MeshConfig, identity: &Arc<Identity>, answer: usize) -> anyhow::Result<Mesh> {
+pub(crate) fn mesh(config: MeshConfig, identity: &Arc<Identity>, answer: usize) -> anyhow::Result<Mesh> {
     let service = Answers { node: identity.node(), answer: vec![7; answer].into() };
     let presence = TestPresence::of(identity);
     Ok(Mesh::bind(config, Arc::clone(identity), Arc::new(presence), Arc::new(service))?)
