@@ -35,9 +35,10 @@ use lineside_node_repository::{
     settings::{DeclaredTensors, NokDifference, SettingError, Settings, Source},
 };
 use lineside_node_runtime::{
-    backend::{Backend, Handover, Options, Session, forget_cached, guarded},
+    backend::{Backend, Handover, Options, Session, forget_cached, guarded, providers::CPU},
     line::LineGate,
     measure::{self, Decision},
+    snapshot::Snapshot,
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
 use lineside_node_tasks::{golden, schema};
@@ -59,6 +60,9 @@ const OPEN_ATTEMPTS_MAX: u32 = 3;
 
 /// How long files must be unchanged before the next attempt, as by default before a reload.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// A smaller model is optimised faster than a process starts.
+const HANDOVER_BYTES_MIN: u64 = 16 << 20;
 
 /// Opens versions with the node's backend and configuration.
 pub(crate) struct ModelOpener {
@@ -147,9 +151,9 @@ impl ModelOpener {
         let ScannedVersion { files, source, graph: scanned, .. } = version;
         let settings = version.settings.clone();
         self.give_way();
-        let shares_weights = self.trial.is_some() && self.sessions.get() > 1;
-        let directory = shares_weights.then(|| tempfile::TempDir::with_prefix("lineside-").ok()).flatten();
-        let handover = directory.as_ref().map(tempfile::TempDir::path);
+        let directory =
+            self.hands_over(backend_files, &settings, scanned).then(Snapshot::empty).and_then(Result::ok);
+        let handover = directory.as_ref().map(Snapshot::root);
         let validation = self.validated(backend_files, &settings, scanned, handover)?;
         self.give_way();
         if let Some(folder) = folder_of(&backend_files.model) {
@@ -199,6 +203,17 @@ impl ModelOpener {
     /// the model's threads would inherit it.
     fn give_way(&self) {
         self.line.give_way(|_| false);
+    }
+
+    /// Whether a child process optimises the model, for both the validation run and the node. Only several sessions on the
+    /// CPU open an optimised copy, and a single one may differ from them in its last bits.
+    fn hands_over(&self, files: &Files, settings: &Settings, scanned: &ScannedModel) -> bool {
+        let Options { sessions, cache, execution, .. } = self.options("", files, settings, scanned, None);
+        HANDOVER_BYTES_MIN <= scanned.bytes
+            && sessions > 1
+            && cache.is_none()
+            && execution.providers.iter().all(|provider| provider == CPU)
+            && folder_of(&files.model).is_none()
     }
 
     fn validated(

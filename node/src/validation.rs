@@ -93,10 +93,13 @@ fn execute(request: &ValidationRequest) -> Result<ValidationResult, LoadError> {
         execution: settings.execution.clone(),
         cache: request.cache.clone().filter(|_| settings.execution.cache),
         sha256: request.sha256.clone(),
-        handover: request.handover.clone().map(Handover::Write),
+        handover: request.handover.clone(),
         ..Options::default()
     };
     let mut opened = engine.open(&request.model, &options).map_err(LoadError::validation)?;
+    if matches!(request.handover, Some(Handover::Write(_))) {
+        return Ok(ValidationResult::default());
+    }
     let session = opened
         .sessions
         .first_mut()

@@ -130,17 +130,25 @@ pub struct Options {
     pub sha256: String,
     /// The files that passed the load check, if there is one. Every later open of the model must confirm them too.
     pub checked: Option<CheckedFiles>,
-    /// The directory through which the validation run gives the node its optimised model, unless `cache` does that.
+    /// The directory through which processes share the optimised model, unless `cache` does that.
     pub handover: Option<Handover>,
 }
 
-/// One side of a directory that spares the node from optimising a model again after its validation run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One side of a directory with an optimised model, which spares both the validation run and the node from optimising it.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Handover {
-    /// The validation run writes the optimised model there.
+    /// A child process writes the optimised model there.
     Write(PathBuf),
-    /// The node opens it, if it is there.
+    /// The sessions open it, if it is there.
     Read(PathBuf),
+}
+
+impl Handover {
+    /// The directory that holds the optimised model once it is whole.
+    pub(crate) fn model(&self) -> PathBuf {
+        let (Self::Write(directory) | Self::Read(directory)) = self;
+        directory.join("optimised")
+    }
 }
 
 impl Options {

@@ -61,6 +61,14 @@ impl Snapshot {
         Err(LoadError::Files(failures.join("; ")))
     }
 
+    /// Creates an empty directory in the temporary one, for an optimised model. It is cleaned up as any snapshot is.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub fn empty() -> io::Result<Self> {
+        Self::create_in(&env::temp_dir(), Path::new(""), &[])
+    }
+
     /// Returns the directory that corresponds to the repository's root.
     pub fn root(&self) -> &Path {
         self.directory.path()

@@ -30,6 +30,7 @@ pub use messages::speak_of_memory;
 pub(crate) use results::DIRECTORY;
 
 use crate::{
+    backend::Handover,
     measure::{Measurement, RunTime},
     thread_choice::ThreadChoice,
     threads::cores,
@@ -38,6 +39,9 @@ use crate::{
 /// The size limit of a request or a report, in bytes. A request holds a few paths, and a report a few numbers and a
 /// reason.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
+
+/// About how many times its size a model takes in memory while its optimised copy is written.
+const OPTIMISING_MEMORY_TIMES: u64 = 4;
 
 /// The configuration of validation runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,7 +95,8 @@ pub struct ValidationRequest {
     pub model: PathBuf,
     pub settings: PathBuf,
     pub cache: Option<PathBuf>,
-    pub handover: Option<PathBuf>,
+    /// With [`Handover::Write`], the child does nothing else.
+    pub handover: Option<Handover>,
     pub sha256: String,
     pub time_max: Duration,
     pub memory_max: u64,
@@ -119,19 +124,36 @@ pub fn validate(
     if let Some(result) = path.as_deref().and_then(results::read) {
         return Ok(result);
     }
-    let request = ValidationRequest {
+    let mut request = ValidationRequest {
         library: target.library.to_owned(),
         repository: target.repository.to_owned(),
         model: target.files.model.clone(),
         settings: target.files.settings.clone(),
         cache: target.kept.map(Path::to_owned),
-        handover: target.handover.map(Path::to_owned),
+        handover: None,
         sha256: target.scanned.sha256.clone(),
         time_max: config.time_max,
         memory_max: config.memory_max,
     };
+    let fits = |_: &&Path| OPTIMISING_MEMORY_TIMES.saturating_mul(target.scanned.bytes) <= config.memory_max;
+    if let Some(directory) = target.handover.filter(fits) {
+        // Writing takes more memory than running, and a process keeps some of it, so another one measures.
+        request.handover = Some(Handover::Write(directory.to_owned()));
+        let begun = tokio::time::Instant::now();
+        if let Err(error) = parent::run(config, &request)
+            && config.time_max <= begun.elapsed()
+        {
+            return Err(error);
+        }
+        request.handover =
+            Some(Handover::Read(directory.to_owned())).filter(|handover| handover.model().is_dir());
+    }
     match parent::run(config, &request)? {
-        ValidationReport::Good(result) => {
+        ValidationReport::Good(mut result) => {
+            if request.handover.is_some() {
+                // Mapped weights count only once a run has read them.
+                result.memory_bytes = result.memory_bytes.max(target.scanned.bytes);
+            }
             let is_provisional = result.threads.as_ref().is_some_and(|threads| threads.is_provisional);
             if let Some(path) = path.filter(|_| !is_provisional) {
                 results::write(&path, &result);

@@ -117,19 +117,19 @@ impl Opener<'_> {
             (Some(provider_cache), _) => {
                 Some(Location::Cached { home: provider_cache.home, key: provider_cache.key })
             }
-            (None, Some(Handover::Write(directory))) => Some(Location::ForNode(directory)),
-            // As on a load without a validation run, so that the results are the same bit for bit.
-            (None, _) if count == 1 && wide_threads.is_none() => None,
-            (None, Some(Handover::Read(directory))) if optimized_cache::is_handed_over(directory) => {
-                Some(Location::FromValidation(directory))
-            }
-            (None, _) => Some(Location::Temporary),
+            (None, Some(handover @ Handover::Write(_))) => Some(Location::Shared(handover)),
+            (None, Some(handover)) if handover.model().is_dir() => Some(Location::Shared(handover)),
+            (None, _) if count > 1 || wide_threads.is_some() => Some(Location::Temporary),
+            (None, _) => None,
         };
         let optimised = match location.as_ref().map(|location| location.open(model, self)) {
             Some(Ok(optimised)) => Some(optimised),
             Some(Err(reason)) if provider_cache.is_some() => {
                 warnings.push(format!("the optimised model is not kept: {reason}"));
                 None
+            }
+            Some(Err(reason)) if matches!(self.options.handover, Some(Handover::Write(_))) => {
+                return Err(OpenError::Refused(reason.to_string()));
             }
             Some(Err(reason)) => {
                 debug!(%reason, model = %model.display(), "the sessions do not share their weights");

@@ -23,12 +23,13 @@ use tempfile::TempDir;
 use tracing::{debug, warn};
 
 use super::{
-    Options,
+    Handover, Options,
     open::{OpenMode, Opener},
     providers::CPU,
     signature::signature,
     trim::remove_extra_inputs,
 };
+use crate::snapshot::Snapshot;
 
 /// The maximum number of cached models, which is as many model versions as a node has. The oldest are evicted.
 const ENTRIES_MAX: usize = 64;
@@ -42,9 +43,6 @@ pub(super) const GRAPH: &str = "model.onnx";
 
 /// The file name of the weights, which are beside the graph.
 pub(super) const WEIGHTS: &str = "weights.bin";
-
-/// The name that an optimised model gets in the directory of a handover, once it is whole.
-const HANDED_OVER: &str = "optimised";
 
 /// The name prefix of unfinished directories.
 const UNFINISHED_PREFIX: &str = ".optimising-";
@@ -82,15 +80,8 @@ pub(super) enum Location<'a> {
     Cached { home: &'a Path, key: &'a str },
     /// In a temporary directory, for the sessions of one version.
     Temporary,
-    /// In this directory, which the node reads after the validation run. That run uses the session that optimises.
-    ForNode(&'a Path),
-    /// In this directory, where the validation run has left it.
-    FromValidation(&'a Path),
-}
-
-/// Whether a validation run has left a whole optimised model in `directory`.
-pub(super) fn is_handed_over(directory: &Path) -> bool {
-    directory.join(HANDED_OVER).is_dir()
+    /// In a directory that several processes open.
+    Shared(&'a Handover),
 }
 
 /// A version's optimised model, and its first session.
@@ -98,7 +89,7 @@ pub(super) struct OptimizedModel {
     pub(super) graph: PathBuf,
     pub(super) first: Session,
     /// The temporary directory, if any. It is deleted on drop, which leaves the sessions' mappings valid.
-    pub(super) temp_dir: Option<TempDir>,
+    pub(super) temp_dir: Option<Snapshot>,
 }
 
 impl Location<'_> {
@@ -117,19 +108,20 @@ impl Location<'_> {
         };
         match self {
             Self::Temporary => {
-                let temp_dir = TempDir::with_prefix("lineside-").map_err(LoadError::runtime)?;
-                write_optimised(model, opener, temp_dir.path())?;
-                let optimised = open(temp_dir.path())?;
+                let temp_dir = Snapshot::empty().map_err(LoadError::runtime)?;
+                write_optimised(model, opener, temp_dir.root())?;
+                let optimised = open(temp_dir.root())?;
                 Ok(OptimizedModel { temp_dir: Some(temp_dir), ..optimised })
             }
-            Self::ForNode(directory) => {
-                let written =
-                    TempDir::with_prefix_in(UNFINISHED_PREFIX, directory).map_err(LoadError::runtime)?;
-                let first = write_optimised(model, opener, written.path())?;
-                fs::rename(written.path(), directory.join(HANDED_OVER)).map_err(LoadError::runtime)?;
-                Ok(OptimizedModel { graph: directory.join(HANDED_OVER).join(GRAPH), first, temp_dir: None })
+            Self::Shared(handover) => {
+                if let Handover::Write(directory) = handover {
+                    let written =
+                        TempDir::with_prefix_in(UNFINISHED_PREFIX, directory).map_err(LoadError::runtime)?;
+                    write_optimised(model, opener, written.path())?;
+                    fs::rename(written.path(), handover.model()).map_err(LoadError::runtime)?;
+                }
+                open(&handover.model())
             }
-            Self::FromValidation(directory) => open(&directory.join(HANDED_OVER)),
             Self::Cached { home, key } => {
                 for directory in find_entries(home, key).map_err(LoadError::runtime)? {
                     let is_intact = hash(&directory)
@@ -150,25 +142,22 @@ impl Location<'_> {
     }
 }
 
-/// Writes the optimised model, and ensures that it has the original's inputs and outputs. Returns the original's session.
-fn write_optimised(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<Session, LoadError> {
-    let open = |file: &Path, mode| {
-        let session =
-            opener.open(file, mode).map_err(|error| LoadError::Runtime(error.message().to_owned()))?;
-        signature(&session).map(|signature| (session, signature)).map_err(LoadError::runtime)
-    };
+/// Writes the optimised model, and ensures that it has the original's inputs and outputs.
+fn write_optimised(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<(), LoadError> {
+    let open = |file: &Path, mode| opener.open(file, mode).map_err(|error| error.message().to_owned());
+    let session = |file: &Path, mode| signature(&open(file, mode)?).map_err(|error| error.to_string());
     let graph = directory.join(GRAPH);
-    let (original, wanted) = open(model, OpenMode::Writing(directory))?;
-    if wanted == open(&graph, OpenMode::Optimised)?.1 {
-        return Ok(original);
+    let wanted = session(model, OpenMode::Writing(directory)).map_err(LoadError::Runtime)?;
+    if wanted == session(&graph, OpenMode::Optimised).map_err(LoadError::Runtime)? {
+        return Ok(());
     }
     let names: Vec<&str> = wanted.inputs.iter().map(|spec| spec.name.as_str()).collect();
     let written = fs::read(&graph).map_err(LoadError::runtime)?;
     let trimmed = remove_extra_inputs(&written, &names)
         .ok_or_else(|| LoadError::Runtime("what was written is not a model".to_owned()))?;
     fs::write(&graph, trimmed).map_err(LoadError::runtime)?;
-    if wanted == open(&graph, OpenMode::Optimised)?.1 {
-        Ok(original)
+    if wanted == session(&graph, OpenMode::Optimised).map_err(LoadError::Runtime)? {
+        Ok(())
     } else {
         Err(LoadError::Runtime("the optimised model has different inputs or outputs".to_owned()))
     }
