@@ -47,6 +47,7 @@ mod slots;
 mod sources;
 mod strips;
 mod taught;
+mod tiff_reader;
 mod validate;
 mod verdict;
 mod yolo;

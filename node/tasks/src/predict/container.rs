@@ -22,11 +22,7 @@ pub(super) const PREVIEWS_MAX: usize = 16;
 /// The value of `PlanarConfiguration` for a plane for each channel.
 pub(super) const PLANAR: u64 = 2;
 
-/// Most compressed bytes that are read more than once. Some programs store equal tiles once, and those are small.
-const REPEATED_BYTES_MAX: usize = 64 << 20;
-
-/// Values of `Compression`.
-const UNCOMPRESSED: u64 = 1;
+/// The value of `Compression` for JPEG.
 const JPEG: u64 = 7;
 
 /// The value of `FillOrder` for bytes that begin with their lowest bit.
@@ -86,13 +82,6 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, TaskError> {
     // The decoder would fill in lost data.
     if number(tags, Tag::Compression) == Some(JPEG) {
         return Err(TaskError::Sent(unsupported("TIFF", "it has JPEG compression")));
-    }
-    // Compressed data may yield nothing for any length, so strips that all name the same bytes would take hours.
-    let read_bytes = |range: &Range<usize>| range.end.min(file.len()).saturating_sub(range.start);
-    if number(tags, Tag::Compression) > Some(UNCOMPRESSED)
-        && strips(tags).iter().flatten().map(read_bytes).sum::<usize>() > file.len() + REPEATED_BYTES_MAX
-    {
-        return Err(TaskError::Sent("the TIFF file is broken: its strips or tiles overlap".to_owned()));
     }
     // Without this tag they are integers, which the decoder would take for floats.
     if colour.bit_depth() == 32 && number(tags, Tag::SampleFormat).is_none() {

@@ -26,6 +26,7 @@ use super::{
     jpeg::{JPEG_START, Jpeg},
     raster::{Format, Raster},
     strips,
+    tiff_reader::TiffReader,
 };
 use crate::error::TaskError;
 
@@ -156,11 +157,12 @@ fn decode_file(file: &[u8], threads: usize) -> Result<Content<'_>, TaskError> {
         }
     } else if lineside_wire::ImageFormat::of(file) == Some(lineside_wire::ImageFormat::Tiff) {
         let file = &*container::with_usual_fill_order(file)?;
-        let mut decoder = TiffDecoder::new(Cursor::new(file))
-            .map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
+        let reader = TiffReader::new(file)?;
+        let mut decoder =
+            TiffDecoder::new(reader.clone()).map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         decoder.set_limits(limits).map_err(|error| TaskError::Sent(rejection("TIFF", &error)))?;
-        pixels("TIFF", StripDecoder { general: decoder, file, threads }, container::tiff(file)?)
+        pixels("TIFF", StripDecoder { general: decoder, reader, threads }, container::tiff(file)?)
     } else {
         Err(TaskError::Sent(format!("not a JPEG, PNG, BMP or TIFF: it begins with {}", beginning(file))))
     }
@@ -168,8 +170,8 @@ fn decode_file(file: &[u8], threads: usize) -> Result<Content<'_>, TaskError> {
 
 /// A TIFF decoder that leaves what it can to [`strips`].
 struct StripDecoder<'a> {
-    general: TiffDecoder<Cursor<&'a [u8]>>,
-    file: &'a [u8],
+    general: TiffDecoder<TiffReader<'a>>,
+    reader: TiffReader<'a>,
     threads: usize,
 }
 
@@ -187,7 +189,7 @@ impl ImageDecoder for StripDecoder<'_> {
     }
 
     fn read_image(self, pixels: &mut [u8]) -> ImageResult<()> {
-        strips::decode(self.file, pixels, self.threads).map_or_else(|| self.general.read_image(pixels), Ok)
+        strips::decode(&self.reader, pixels, self.threads).map_or_else(|| self.general.read_image(pixels), Ok)
     }
 
     fn read_image_boxed(self: Box<Self>, pixels: &mut [u8]) -> ImageResult<()> {

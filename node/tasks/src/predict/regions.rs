@@ -16,7 +16,7 @@ use super::{
     DecodedImage, Options, Output, Predictor,
     geometry::Placement,
     numbers, predictions,
-    resample::{THREAD_BYTES_MIN, bytes_read},
+    resample::{bytes_read, threads_for},
 };
 use crate::{
     context::TaskContext,
@@ -93,7 +93,7 @@ impl Predictor {
             let batches = if threads > 1 { BATCHES_PER_CORE * threads } else { 1 };
             let (group, work) =
                 self.next_group(&all.regions[documents.len()..], batches.saturating_mul(batch_size));
-            let threads = ((work / THREAD_BYTES_MIN) as usize).min(threads).max(1);
+            let threads = threads_for(work, threads);
             let crops = turn.prepare(|| self.crops(&image, group, threads))?;
             let Some(outputs) = self.run_crops(&crops, batch_size, turn)? else {
                 // The measurement at load saw other inputs. Alone, each crop gets what it would get as a file.

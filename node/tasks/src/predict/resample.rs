@@ -15,8 +15,8 @@ use super::{
 };
 use crate::parallel;
 
-/// Least bytes for a thread to read. They take about 0.2 ms, a few times what it takes to start the thread.
-pub(super) const THREAD_BYTES_MIN: f64 = 4e5;
+/// The bytes that a resize reads in about twice the time that it takes to start a thread.
+const THREAD_START_BYTES: f64 = 2e5;
 
 /// A weight of 1 in OpenCV.
 const OPENCV_ONE: f32 = 2048.0;
@@ -52,7 +52,12 @@ pub(super) fn resample(
 }
 
 fn useful_threads(placement: &Placement, filter: Filter, channels: usize, most: usize) -> usize {
-    ((bytes_read(placement, filter, channels) / THREAD_BYTES_MIN) as usize).min(most).max(1)
+    threads_for(bytes_read(placement, filter, channels), most)
+}
+
+/// The threads that read `bytes` soonest. They start one after another, so their number grows with the square root.
+pub(super) fn threads_for(bytes: f64, most: usize) -> usize {
+    ((bytes / THREAD_START_BYTES).sqrt() as usize).min(most).max(1)
 }
 
 /// About how many of the image's bytes a resize reads: the measure of its time.

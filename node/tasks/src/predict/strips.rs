@@ -1,6 +1,6 @@
 //! Decodes the strips of a TIFF file side by side, directly into the image.
 
-use std::{io::Cursor, ops::Range};
+use std::ops::Range;
 
 use tiff::{
     ColorType,
@@ -11,6 +11,7 @@ use tiff::{
 use super::{
     container::{self, PLANAR, number},
     lzw,
+    tiff_reader::TiffReader,
 };
 use crate::parallel;
 
@@ -28,8 +29,8 @@ const HORIZONTAL: u64 = 2;
 
 /// Fills `pixels` as the general decoder would. `None` if the file is damaged, or is not gray, RGB or RGBA of 8 or 16 bits
 /// in strips: that decoder then reads it, or names the cause.
-pub(super) fn decode(file: &[u8], pixels: &mut [u8], threads: usize) -> Option<()> {
-    let mut decoder = Decoder::new(Cursor::new(file)).ok()?;
+pub(super) fn decode(file: &TiffReader<'_>, pixels: &mut [u8], threads: usize) -> Option<()> {
+    let mut decoder = Decoder::new(file.clone()).ok()?;
     let (samples, bits) = match decoder.colortype().ok()? {
         ColorType::Gray(bits @ (8 | 16)) => (1, bits),
         ColorType::RGB(bits @ (8 | 16)) => (3, bits),
@@ -67,14 +68,14 @@ pub(super) fn decode(file: &[u8], pixels: &mut [u8], threads: usize) -> Option<(
             let mut buffer = Vec::new();
             return numbered.try_for_each(|(strip, number)| strips.decode(number, strip, &mut buffer));
         }
-        let mut decoder = Decoder::new(Cursor::new(file)).ok()?;
+        let mut decoder = Decoder::new(file.clone()).ok()?;
         numbered.try_for_each(|(strip, number)| decoder.read_chunk_bytes(number, strip).ok())
     });
     outcomes.into_iter().collect()
 }
 
 struct LzwStrips<'a> {
-    file: &'a [u8],
+    file: &'a TiffReader<'a>,
     ranges: Vec<Range<usize>>,
     row_bytes: usize,
     /// Of a pixel.
@@ -86,7 +87,7 @@ struct LzwStrips<'a> {
 
 impl LzwStrips<'_> {
     fn decode(&self, number: u32, strip: &mut [u8], buffer: &mut Vec<u8>) -> Option<()> {
-        let data = self.file.get(self.ranges.get(number as usize)?.clone())?;
+        let data = self.file.strip(self.ranges.get(number as usize)?)?;
         let stored = lzw::decompress(data, strip.len(), buffer)?;
         for (row, stored) in strip.chunks_mut(self.row_bytes).zip(stored.chunks(self.row_bytes)) {
             match (self.order, self.samples) {
@@ -128,7 +129,8 @@ fn sum_bytes<const N: usize>(differences: &[u8], row: &mut [u8]) {
 /// The pixels differ.
 pub(super) fn agrees_with_general_decoder(file: &[u8], threads: usize) -> bool {
     const BYTES_MAX: usize = 1 << 20;
-    let Ok(mut decoder) = Decoder::new(Cursor::new(file)) else { return false };
+    let Ok(file) = &TiffReader::new(file) else { return false };
+    let Ok(mut decoder) = Decoder::new(file.clone()) else { return false };
     let Some(layout) = decoder.image_buffer_layout().ok().filter(|layout| layout.len <= BYTES_MAX) else {
         return false;
     };
@@ -145,6 +147,8 @@ pub(super) fn agrees_with_general_decoder(file: &[u8], threads: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Cursor;
+
     use proptest::{prelude::*, sample::Index};
     use tiff::{
         encoder::{

@@ -108,8 +108,8 @@ fn only_large_images_are_split_over_threads() {
         let placement = Geometry::of(Resize::Stretch, [224, 224]).place(size);
         useful_threads(&placement, filter, 3, most)
     };
-    assert_eq!([0, 1, 2, 64].map(|most| threads([2592, 1944], Filter::Bilinear, most)), [1, 1, 2, 7]);
-    assert_eq!(threads([640, 480], Filter::Bilinear, 64), 1);
+    assert_eq!([0, 1, 2, 64].map(|most| threads([2592, 1944], Filter::Bilinear, most)), [1, 1, 2, 8]);
+    assert_eq!([[320, 240], [640, 480]].map(|size| threads(size, Filter::Bilinear, 64)), [1, 2]);
     assert_eq!(threads([2592, 1944], Filter::Linear, 64), 1, "it reads few of the pixels");
 }
 
