@@ -67,7 +67,7 @@ pub fn jsonrpc(bytes: &[u8]) {
     let is_batch = matches!(document, Document::Batch(_));
     let is_rejected = matches!(document, Document::Refused(_));
     let entries = document.entries();
-    // Only `serde_json` accepts half a surrogate pair in a key.
+    // The converse fails for half a surrogate pair in a name of the envelope.
     let is_json = serde_json::from_slice::<&RawValue>(bytes.trim_prefix(encoding::MARK)).is_ok();
     assert!(is_json || is_rejected, "invalid JSON was accepted");
     assert!(entries.len() <= BATCH_ENTRIES_MAX);

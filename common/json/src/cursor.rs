@@ -129,9 +129,22 @@ impl<'a> Cursor<'a> {
                 cursor.skip_numbers();
                 cursor.skip_value(depth - 1)
             }),
-            Some(b'{') if depth > 0 => self.object(|cursor, _| cursor.skip_value(depth - 1)),
-            _ if self.plain_string().is_some() => Ok(()),
+            Some(b'{') if depth > 0 => self.members(|cursor| {
+                // A name that is only passed on may hold half a surrogate pair.
+                cursor.skip_string()?;
+                cursor.require(b':', "a colon")?;
+                cursor.skip_value(depth - 1)
+            }),
+            Some(b'"') => self.skip_string(),
             _ => self.value::<IgnoredAny>().map(drop),
+        }
+    }
+
+    #[inline]
+    fn skip_string(&mut self) -> Result<(), Fault> {
+        match self.plain_string() {
+            Some(_) => Ok(()),
+            None => self.value::<IgnoredAny>().map(drop),
         }
     }
 
@@ -188,22 +201,32 @@ impl<'a> Cursor<'a> {
         &mut self,
         mut field: impl FnMut(&mut Self, &[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
+        self.members(|cursor| {
+            let unescaped;
+            let name = match cursor.plain_string() {
+                Some(name) => name,
+                None => {
+                    unescaped = cursor.value::<Text<'a>>()?;
+                    unescaped.0.as_bytes()
+                }
+            };
+            cursor.require(b':', "a colon")?;
+            field(cursor, name)
+        })
+    }
+
+    /// Reads an object. `member` is called at the quote before each name, and must read up to the end of its value.
+    #[inline]
+    fn members(&mut self, mut member: impl FnMut(&mut Self) -> Result<(), Fault>) -> Result<(), Fault> {
         self.require(b'{', "an object, {...}")?;
         if self.eat(b'}') {
             return Ok(());
         }
         loop {
-            let unescaped;
-            let name = match self.plain_string() {
-                Some(name) => name,
-                None if self.peek() == Some(b'"') => {
-                    unescaped = self.value::<Text<'a>>()?;
-                    unescaped.0.as_bytes()
-                }
-                None => return Err(self.expected("a name in quotes")),
-            };
-            self.require(b':', "a colon")?;
-            field(self, name)?;
+            if self.peek() != Some(b'"') {
+                return Err(self.expected("a name in quotes"));
+            }
+            member(self)?;
             if self.eat(b'}') {
                 return Ok(());
             }
@@ -270,17 +293,10 @@ impl<'a> Cursor<'a> {
         self.fault(&format!("EOF: the JSON ends too early, at byte {}", self.text.len()))
     }
 
-    /// Converts an error of `serde_json`. Its position is replaced, because it is relative to the start of the value.
+    /// Converts an error of `serde_json`.
     #[cold]
     fn serde_error(&self, error: &serde_json::Error) -> Fault {
-        let text = error.to_string();
-        let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
-        let (text, cut) = text.split_at(text.floor_char_boundary(MESSAGE_BYTES_MAX));
-        self.fault(&format!(
-            "{text}{}, in the value at byte {}",
-            if cut.is_empty() { "" } else { "…" },
-            self.at
-        ))
+        self.fault(&format!("{}, in the value at byte {}", message(error), self.at))
     }
 
     /// Returns a fault with this message, after the cursor's prefix.
@@ -288,6 +304,14 @@ impl<'a> Cursor<'a> {
     pub fn fault(&self, problem: &str) -> Fault {
         Fault::new(FaultCode::InvalidParams, format!("{}: {problem}", self.error_prefix))
     }
+}
+
+/// The message of an error without its position, which is relative to the start of a value.
+pub(crate) fn message(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
+    let (text, cut) = text.split_at(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+    format!("{text}{}", if cut.is_empty() { "" } else { "…" })
 }
 
 /// The number of ASCII characters at the start of `text` that need no escape in a string, eight at a time (SWAR).
@@ -417,8 +441,15 @@ mod tests {
             1 => strings(),
         ];
         leaf.prop_recursive(20, 24, 3, |inner| {
-            let forms =
-                ["[|,|]", "[|,|]", r#"{"a":|,"\u0062" :|}"#, r#"{"a":|,"b":|}"#, "[| |]", "[|,|,]", "[|,|}"];
+            let forms = [
+                "[|,|]",
+                "[|,|]",
+                r#"{"a":|,"\u0062" :|}"#,
+                r#"{"\ud800":|,"b":|}"#,
+                "[| |]",
+                "[|,|,]",
+                "[|,|}",
+            ];
             (prop::sample::select(forms.to_vec()), prop::collection::vec(inner, 0..3)).prop_map(
                 |(form, values)| {
                     let parts = Vec::from_iter(form.split('|').map(str::as_bytes));

@@ -21,7 +21,7 @@
 //!
 //! Limits: an image has at most 50 megapixels, a request to embed at most 2048 texts; each module names its other limits.
 //!
-//! **Invariants:** only `predict/image.rs` names `image`, only `predict/container.rs` and `predict/strips.rs` name
+//! **Invariants:** only `predict/image.rs` names `image`, only `container`, `strips` and `tiff_reader` there name
 //! `tiff`, only `predict/jpeg.rs` names `zune_jpeg`, only `predict/simd.rs` names `fearless_simd`, only
 //! `text/tokenizer.rs` names `tokenizers`. No other crate of the node names a task kind. A task reaches its model through
 //! a [`Session`] alone, and knows no queue or network.

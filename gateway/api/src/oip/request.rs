@@ -11,12 +11,9 @@ use lineside_gateway_core::{
         shared_memory::{Access, Destination, Place},
     },
 };
-use lineside_json::Cursor;
+use lineside_json::{Cursor, from_members};
 use lineside_wire::{Fault, InferParams, ModelName, ModelVersion, Parameter, Parameters, TENSORS_MAX};
-use serde::{
-    Deserialize,
-    de::{DeserializeOwned, value::MapDeserializer},
-};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
 use super::{
@@ -134,8 +131,7 @@ pub fn parse_named<T: DeserializeOwned>(params: &[u8]) -> Result<(T, InferReques
     let memory = beside.memory.clone();
     let (envelope, inputs) = envelope(Cursor::new(params, "params"), beside)?;
     let others = envelope.others.iter().map(|(name, value)| (name.as_str(), *value));
-    let own = T::deserialize(MapDeserializer::<_, serde_json::Error>::new(others))
-        .map_err(|error| invalid(format!("params: {error}")))?;
+    let own = from_members(others).map_err(|error| invalid(format!("params: {error}")))?;
     let model = envelope.model.ok_or_else(|| invalid("params: missing field `model`"))?;
     let model = named("model", model)?;
     let version = envelope.version.map(|version| named("version", version)).transpose()?;

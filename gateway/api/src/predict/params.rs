@@ -12,12 +12,9 @@ use lineside_gateway_core::{
     transport::body::Reservation,
     worker_pool,
 };
-use lineside_json::Cursor;
+use lineside_json::{Cursor, from_members};
 use lineside_wire::{Fault, InputMedia, Parameter, Parameters};
-use serde::{
-    Deserialize,
-    de::{DeserializeOwned, value::MapDeserializer},
-};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
 use super::{
@@ -90,8 +87,8 @@ impl PredictRequest {
         let all =
             named().map(|(name, value)| (name, value.get())).chain(document.map(|json| ("document", json)));
         let ignored = check_members(&[OWN_FIELDS, PREDICT_FIELDS, RPC_FIELDS], all)?;
-        let own = T::deserialize(MapDeserializer::new(named())).map_err(to_fault)?;
-        let fields = Fields::deserialize(MapDeserializer::new(named())).map_err(to_fault)?;
+        let own = from_members(named()).map_err(to_fault)?;
+        let fields: Fields<'_> = from_members(named()).map_err(to_fault)?;
         let mut parameters = Parameters::new();
         let given = [("top_k", fields.top_k), ("threshold", fields.threshold), ("heatmap", fields.heatmap)];
         for (name, value) in given {
@@ -103,9 +100,10 @@ impl PredictRequest {
         let is_image = fields.image.is_some();
         let (body, content_type) = match (fields.image, document.filter(|json| *json != "null")) {
             (Some(image), None) => (decode_image(&image)?, None),
-            (None, Some(text)) if text.starts_with('"') => {
-                (serde_json::from_str::<String>(text).map_err(to_fault)?.into(), fields.content_type)
-            }
+            (None, Some(text)) if text.starts_with('"') => (
+                Cursor::new(text.as_bytes(), "params: document").string()?.into_owned().into(),
+                fields.content_type,
+            ),
             (None, Some(value)) => (json.slice_ref(value.as_bytes()), Some("application/json".to_owned())),
             _ => return Err(invalid("params: give either image (base64) or document (a text, CSV or JSON)")),
         };

@@ -103,6 +103,8 @@ impl Reader<'_> {
                     (&record.cells[*at], columns.types[column], |used| resolve(column, used));
                 let value = match self.plain(cell, kind, seen, resolve) {
                     Some(value) => Ok(value),
+                    // A message for each further cell would take longer than reading it.
+                    None if first_error.is_some() && !cell.contains(['.', ',']) => continue,
                     None => kind.parse(cell, |text| self.number(text, seen, resolve)),
                 };
                 match value {

@@ -2,7 +2,9 @@
 //!
 //! Values stay slices of the request until their column is known: a tree of all of them would take many times its size.
 
-use lineside_json::{Cursor, number};
+use std::fmt::Display;
+
+use lineside_json::{Cursor, Text, number};
 use lineside_wire::Fault;
 
 use super::{
@@ -24,6 +26,8 @@ pub(super) fn read(text: &str, columns: &Columns, threads: usize) -> Result<Rows
     } else if is_array && inside.eat(b']') {
         cursor = inside;
         Rows::new(columns, 0)
+    } else if !is_array && cursor.peek() != Some(b'{') {
+        return Err(not_a_row("the table", &mut cursor));
     } else {
         let mut reader = RowReader::new(text, columns);
         let outcome = reader.read(&mut cursor);
@@ -51,6 +55,11 @@ fn not_json(Fault { message, .. }: Fault) -> TaskError {
     TaskError::Sent(format!(
         "{message}: write null for a missing value, and send CSV with Content-Type: text/csv"
     ))
+}
+
+fn not_a_row(what: impl Display, cursor: &mut Cursor<'_>) -> TaskError {
+    let found = |json| TaskError::Sent(format!("{what} is {}: send an object or an array", quoted(json)));
+    cursor.raw().map_or_else(not_json, found)
 }
 
 /// For a key such as "columns", which would change the result.
@@ -161,8 +170,7 @@ impl<'a> RowReader<'a> {
         } else if cursor.peek() == Some(b'[') {
             cursor.array(|cursor| self.collect(cursor, None)).map_err(not_json)?;
         } else {
-            let found = quoted(cursor.raw().map_err(not_json)?);
-            return Err(TaskError::Sent(format!("{position} is {found}: send an object or an array")));
+            return Err(not_a_row(position, cursor));
         }
         if self.values.len() > COLUMNS_MAX {
             return Err(TaskError::Sent(format!("{position} has more than {COLUMNS_MAX} values")));
@@ -234,7 +242,8 @@ fn value(json: &str, column: ColumnType) -> Result<Value, TaskError> {
             Err(TaskError::Sent("an array or object is not a cell: send one value".to_owned()))
         }
         Some(b'"') => {
-            let text = cursor(json).string().map_err(|fault| TaskError::Sent(fault.message))?;
+            let text =
+                serde_json::from_str::<Text<'_>>(json).map_err(|error| TaskError::Sent(error.to_string()))?.0;
             // Numbers in strings are taken only in JSON's own notation.
             column.parse(&text, |text| {
                 Decimal::Point
