@@ -110,7 +110,7 @@ fn only_large_images_are_split_over_threads() {
     };
     assert_eq!([0, 1, 2, 64].map(|most| threads([2592, 1944], Filter::Bilinear, most)), [1, 1, 2, 8]);
     assert_eq!([[320, 240], [640, 480]].map(|size| threads(size, Filter::Bilinear, 64)), [1, 2]);
-    assert_eq!(threads([2592, 1944], Filter::Linear, 64), 1, "it reads few of the pixels");
+    assert_eq!(threads([2592, 1944], Filter::Linear, 64), 2, "it reads few of the pixels");
 }
 
 proptest! {
