@@ -2,6 +2,10 @@
 
 Three members, and beside them three nginx servers with the same keepalived configuration, each in a network namespace.
 Takes about three minutes.
+
+While the cable is pulled at the machine that holds the address, a client opens a connection every 10 ms, and the gap ends with
+the first response. In five planned stops, two clients open a connection for each request. Two keep theirs, and send a request
+again if they find it closed. nginx hands nothing over, and keepalived notices its stop by the check.
 """
 
 import argparse

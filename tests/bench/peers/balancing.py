@@ -1,4 +1,8 @@
-"""A fast and a slow node beside HAProxy's `leastconn`, and equal nodes beside another build: `just bench balancing`."""
+"""A fast and a slow node beside HAProxy's `leastconn`, and equal nodes beside another build: `just bench balancing`.
+
+Each of the two nodes has one session, and the slow one takes five times as long. With two clients, both wait for the fast node:
+each request finishes sooner there, but the slow node stays unused.
+"""
 
 import argparse
 import http.client

@@ -1,4 +1,9 @@
-"""One caller of `lineside up` against a script on all cores: `just bench latency`. Takes under three minutes."""
+"""One caller of `lineside up` against a script on all cores: `just bench latency`. Takes under three minutes.
+
+The script has the same ONNX Runtime with its default options, and Lineside's time includes the HTTP transfer. For texts, the
+script pads to the longest and runs all at once, so the ratio depends on the range of their lengths. The image is synthetic,
+with 2448 x 2048 pixels, and the script decodes the same bytes from memory with OpenCV.
+"""
 
 import argparse
 import json

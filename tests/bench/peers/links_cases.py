@@ -1,4 +1,10 @@
-"""The gateway on cables with a speed: `just bench links`. Each cell is measured on a cluster of its own."""
+"""The gateway on cables with a speed: `just bench links`. Each cell is measured on a cluster of its own.
+
+A client, a gateway and a node each have a network namespace, on shaped links with an MTU of 1,500. HAProxy runs beside the
+gateway and forwards plain HTTP to the same node, while Lineside's hop is encrypted. A cable's time is that of the payload at
+94 % of the link's speed. At 1 Gbit/s two cores are too few: a gateway that lacks CPU measures a slower link, and rejects more
+than it must.
+"""
 
 import argparse
 import statistics

@@ -1,4 +1,8 @@
-"""A part's time beside embeddings and generations: `just bench station --only neighbours`. Takes about five minutes."""
+"""A part's time beside embeddings and generations: `just bench station --only neighbours`. Takes about five minutes.
+
+A taught model inspects parts, with pauses of 50 to 150 ms. Two indexing clients send 100 texts at a time to MiniLM, and four
+clients generate with SmolLM2. The run fails if a request does.
+"""
 
 import argparse
 import contextlib

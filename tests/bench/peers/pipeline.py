@@ -1,4 +1,13 @@
-"""A pipeline of `lineside up` against a script and against a client: `just bench pipeline`. Takes about two minutes."""
+"""A pipeline of `lineside up` against a script and against a client: `just bench pipeline`. Takes about two minutes.
+
+The pipeline detects eight parts in a 5 MP JPEG, and classifies each crop of about 420 x 460 pixels. The detector has YOLOv8n's
+input, output and cost, with random weights, and a constant supplies the boxes. The script does the same with OpenCV and ONNX
+Runtime on all cores, and the tuned one sets `session.force_spinning_stop`. The client calls the two models of the same member
+itself: it decodes the image too, and sends each crop as a JPEG.
+
+A step's cost is a tenth of the difference between chains of 11 and 1 steps of `add`. The WebAssembly modules are 20 copies of
+the example, each loaded on demand by its first request.
+"""
 
 import argparse
 import json

@@ -1,4 +1,8 @@
-"""A node that shares its cores and its memory, with default settings: `just bench resources`."""
+"""A node that shares its cores and its memory, with default settings: `just bench resources`.
+
+The script is that of latency.py, and ResNet-50 has 97 MiB of random weights. `VmHWM` counts them once for each of the three
+sessions that map them, and `Pss` once.
+"""
 
 import argparse
 import multiprocessing

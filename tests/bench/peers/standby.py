@@ -1,4 +1,9 @@
-"""What a takeover and a planned switch cost, and what a standby adds to each part: `just bench station --only standby`."""
+"""What a takeover and a planned switch cost, and what a standby adds to each part: `just bench station --only standby`.
+
+Two members, pymodbus with the redundant program, and a snapshot camera or Aravis's fake one each have a network namespace. Parts
+follow each other without a pause. The run makes four planned switches and a rolling restart, and then pulls the active member's
+cable three times.
+"""
 
 import argparse
 import contextlib

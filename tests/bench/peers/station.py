@@ -1,4 +1,9 @@
-"""What a station adds with each protocol of a PLC, and to a GigE camera's frame: `just bench station`."""
+"""What a station adds with each protocol of a PLC, and to a GigE camera's frame: `just bench station`.
+
+The PLCs are pymodbus, cpppo and python-snap7, and a relay records the time of each message. The added time starts when a poll is
+due, and ends with the request that writes the result. It excludes the inspection and the PLC's response times. Records are kept
+in `TMPDIR`, so point that at the disk to measure.
+"""
 
 import argparse
 import contextlib

@@ -1,4 +1,11 @@
-"""What a taught model finds and costs, beside an earlier release: `just bench teach [FOLDER...]`."""
+"""What a taught model finds and costs, beside an earlier release: `just bench teach [FOLDER...]`.
+
+Each of ten random draws teaches from half of the good images, at most 30, with the default settings. It tests on up to 100 other
+images of each kind. `--peer wide_resnet50_2` adds the AUROC of anomalib's PatchCore, and installs PyTorch.
+
+The drawn assemblies are a circuit board, a flange and a fuse box. Each draw teaches from 20 good images without a disturbance.
+The constants were chosen on other draws, and not on the fuse box.
+"""
 
 import argparse
 import ctypes

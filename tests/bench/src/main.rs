@@ -17,6 +17,9 @@
 //!
 //! Systems run in turn, A B B A, in one invocation, so that a machine whose speed drifts treats both alike; a system
 //! against itself (the null pair) shows how much of a ratio is noise. CPU is that of all processes together.
+//!
+//! Both sides use the same certificates, TLS 1.3, AES-128-GCM and single-threaded runtimes. On loopback, Lineside's packets
+//! have 1,452 bytes, and 6,500 for calls over 16 KiB. Lineside and tonic use mimalloc.
 
 mod children;
 mod client;

@@ -1,6 +1,11 @@
 //! The balancer on seeded random clusters: healthy ones beside a greedy oracle that knows the true queues and mean times,
 //! and troubled ones beside plain least connections with ejection.
 //!
+//! A cluster has 2 to 16 nodes with speeds from 1 to 25 and 1 to 16 sessions, up to four models and four gateways, mixed sizes
+//! and links, 5 to 90 % of load, and three slowdowns. There is no batching and no local node, and gateways know their links'
+//! rates. The load never exceeds what the healthy nodes can do. Latency is compared over the requests that both balancers served,
+//! so the peer gains from those that it loses.
+//!
 //! `LINESIDE_CLUSTERS=100 tests/scripts/rust random_clusters --nocapture` prints the figures of the manual.
 
 #![expect(clippy::disallowed_methods, reason = "tasks end with the runtime of their simulation")]
